@@ -25,7 +25,7 @@ from holdfast_worker.mirror.side import Role, Side
 
 from tests.certificates import variables
 from tests.integration.command_line import Holdfast, end
-from tests.integration.process_cluster import eventually, running
+from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import command, secured
 from tests.waiting import waiting_until
 
@@ -181,12 +181,6 @@ def test_create_refuses_keys_itself_a_circle_and_the_wrong_direction(regions):
     assert "is not a mirror" in eu.refuses("mirror promote shop")
     assert not us.is_read_only("full")
     assert us.content("full") == {b"k": b"us"}
-
-
-def test_create_refuses_a_cluster_below_the_feature_level(regions, tmp_path):
-    """It names the command that helps."""
-    with running(tmp_path, nodes=1, extra="initial_level = 3") as old:
-        assert "upgrade --finalize" in regions[1].refuses(f"mirror create default --from {old.endpoints}")
 
 
 def test_a_living_source_is_only_handed_over_and_loses_no_write(regions):

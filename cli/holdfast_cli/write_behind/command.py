@@ -114,7 +114,6 @@ def register(root: click.Group) -> None:
 @click.option(
     "--devices", is_flag=True, help="Store device documents. Default columns: desired, reported, labels."
 )
-@click.option("--round", "rounds", is_flag=True, hidden=True)
 @click.option("--update-only", is_flag=True, help="Only update existing rows; refuse inserts and removals.")
 @click.option(
     "--create-table",

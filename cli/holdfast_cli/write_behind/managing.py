@@ -42,7 +42,6 @@ class CreateOptions:
     value: str | None
     columns: tuple[str, ...]
     devices: bool
-    rounds: bool
     update_only: bool
     create_table: bool
     copy: bool
@@ -88,7 +87,7 @@ def _mapping_of(arguments: CreateOptions) -> mapping.Mapping:
             known = ", ".join(mapping.DEVICE_FIELDS)
             example = f"{field.column}=reported.{field.path[0]}"
             raise click.UsageError(f"a device has only the fields {known}; try --column {example}")
-    for risk in set(arguments.accepts) - {*mapping.RISKS, *mapping.FORMER_RISKS}:
+    for risk in set(arguments.accepts) - mapping.RISKS.keys():
         raise click.UsageError(f"--accept {risk!r} is not one of {', '.join(mapping.RISKS)}")
     if arguments.update_only and arguments.create_table:
         raise click.UsageError("a new table has no rows to update: give --update-only or --create-table")
@@ -99,7 +98,6 @@ def _mapping_of(arguments: CreateOptions) -> mapping.Mapping:
         whole + fields,
         keeps_prefix=arguments.keep_prefix,
         devices=arguments.devices,
-        rounds=arguments.rounds,
         only_updates=arguments.update_only,
         accepts=tuple(sorted(set(arguments.accepts))),
     )

@@ -19,7 +19,6 @@ from holdfast_worker.procedures import ObstacleError, ProcedureError, RequestErr
 
 Record = TypeVar("Record")
 
-LEVEL: Final = 8
 RELEASE_S: Final = 20.0
 PATIENCE_S: Final = 30.0
 """How long a comparison may fail or lack a worker before its command gives up waiting."""
@@ -40,8 +39,6 @@ class MissingTriggerError(ObstacleError):
 
 async def create(tracker: Tracker, job: Job, settings: Settings, *, replace: bool, waits: bool) -> Entry:
     """Creates or changes the job. A new one that fails before it has begun to compare is deleted again."""
-    if (await connected_cluster(tracker.client)).feature_level < LEVEL:
-        raise ObstacleError(f"following a table needs feature level {LEVEL}: see `holdfast cluster upgrade`")
     settings = await _with_new_order(tracker, settings, settings.order)
     job = msgspec.structs.replace(job, settings=msgspec.to_builtins(settings))
     existing = await tracker.predecessor(job, replace=replace)

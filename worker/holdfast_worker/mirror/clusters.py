@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
-from holdfast._admin.clients import cluster_of
 from holdfast._shared.jobs.entries import Entry
 from holdfast.client import Client
 from holdfast.errors import HoldfastError
@@ -15,7 +14,6 @@ from holdfast.errors import HoldfastError
 from holdfast_worker.mirror.side import KIND, Settings, Side
 from holdfast_worker.procedures import ObstacleError, Tracker
 
-LEVEL: Final = 4
 T = TypeVar("T")
 
 
@@ -30,13 +28,12 @@ class Clusters:
     """Provides this cluster and the source clusters that a command needs, connecting to each once."""
 
     def __init__(self, tracker: Tracker, connect: Callable[[str], Coroutine[Any, Any, Client]]) -> None:
-        """Checks this cluster's feature level, and prepares to connect to sources on demand.
+        """Prepares to connect to sources on demand.
 
         `connect` returns a client for the named source, or raises RequestError if the name is unknown.
         """
         self.tracker, self.jobs, self.note = tracker, tracker.jobs, tracker.note
         self._here, self._client_of = Side(tracker.client), connect
-        check_level(self._here, "this cluster")
         self._sources: dict[str, asyncio.Task[Side]] = {}
 
     def here(self, namespace: str) -> Side:
@@ -67,15 +64,6 @@ class Clusters:
             return Stored(entry, msgspec.convert(entry.job.settings, Settings))
         except msgspec.ValidationError:
             return None
-
-
-def check_level(side: Side, which: str) -> None:
-    """Raises ObstacleError if the cluster's feature level is too low for mirrors."""
-    if (level := cluster_of(side.client).feature_level) < LEVEL:
-        raise refusal(
-            f"{which} ({side.peer}) is at feature level {level}, and a mirror needs {LEVEL}: upgrade its"
-            " nodes, then run `holdfast cluster upgrade --finalize` there"
-        )
 
 
 async def for_all(calls: Iterable[Coroutine[Any, Any, T]]) -> list[T]:

@@ -145,8 +145,6 @@ class _Job:
         pace, problem = Pace.of(theirs), next(iter(pages.problems.values()), self._fenced(theirs.mirror))
         status = None
         try:
-            if theirs.leases or theirs.uncompressed or theirs.indexed_paths:
-                self._mirror.drop_unknown_settings(theirs)
             # A cluster without its placement leader counts no shards.
             if theirs.shards and ours.shards and (changes := differences(theirs, ours)):
                 await self._mirror.admin.set_namespace(

@@ -19,7 +19,7 @@ from holdfast.v1.mirrors_pb2 import MirrorsFollowRequest
 from holdfast.v1.placement_pb2 import CreateNamespaceRequest, Namespace, SetNamespaceRequest
 from holdfast.v1.types_pb2 import Consumer
 
-from holdfast_worker.mirror.clusters import Clusters, Stored, check_level, for_all, refusal
+from holdfast_worker.mirror.clusters import Clusters, Stored, for_all, refusal
 from holdfast_worker.mirror.side import KIND, Role, Settings, Side, consumer_in, lag_s
 from holdfast_worker.procedures import ProcedureError
 
@@ -142,7 +142,6 @@ async def _checked(clusters: Clusters, name: str, options: MirrorOptions) -> _Pa
             " choose the"
             " cluster of the copy with --context or --endpoints"
         )
-    check_level(source, "the source")
     if (theirs := await source.describe()) is None:
         raise refusal(
             f"the source {options.source} has no namespace {name}, or gives you no permission on it"
@@ -258,7 +257,6 @@ async def _create_namespace(clusters: Clusters, pair: _Pair) -> None:
     wanted.CopyFrom(pair.theirs)
     for field in ("mirror", "home", "consumers"):
         wanted.ClearField(field)
-    here.drop_unknown_settings(wanted)
     request = CreateNamespaceRequest(namespace=wanted, cuts=await source.cuts())
     await here.admin.create_namespace(request, timeout_s=here.at_least(STEP_S))
     try:

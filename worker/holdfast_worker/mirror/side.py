@@ -7,12 +7,9 @@ from typing import Final
 
 from holdfast import Client
 from holdfast._admin.clients import admin_of, client_of, cluster_of
-from holdfast._shared.indexed_paths import INDEX_LEVEL
 from holdfast.changes import ChangePage, Consumer
 from holdfast.v1 import mirrors_pb2, placement_pb2, types_pb2
 
-COMPRESSION_LEVEL: Final = 7
-LEASES_LEVEL: Final = 5
 KIND: Final = "mirror"
 """The kind of the job and also its name, because a namespace has only one source."""
 PEER_BYTES_MAX: Final = 256
@@ -92,14 +89,6 @@ class Side:
         """The cluster id and addresses by which the other side refers to this cluster."""
         addresses = ",".join(cluster_of(self.client).addresses)
         return f"{self.cluster_id} at {addresses}".encode()[:PEER_BYTES_MAX].decode(errors="ignore")
-
-    def drop_unknown_settings(self, namespace: placement_pb2.Namespace) -> None:
-        """Clears the settings that need a higher feature level than this cluster has."""
-        level = cluster_of(self.client).feature_level
-        namespace.leases &= level >= LEASES_LEVEL
-        namespace.uncompressed &= level >= COMPRESSION_LEVEL
-        if level < INDEX_LEVEL:
-            namespace.ClearField("indexed_paths")
 
     async def cuts(self) -> list[bytes]:
         """Returns the boundaries between the namespace's shards, in ascending order."""

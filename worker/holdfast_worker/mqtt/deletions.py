@@ -16,16 +16,14 @@ from functools import partial
 from typing import Final
 
 from holdfast import Client, Level
-from holdfast._admin.clients import call_devices, cluster_of, has_tombstone
+from holdfast._admin.clients import call_devices, has_tombstone
 from holdfast._shared.device_prefixes import DELETED_PREFIX
-from holdfast._shared.device_rules import RULES_LEVEL
 from holdfast._shared.documents.document import Document
 from holdfast.errors import HoldfastError
 from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_worker.mqtt.shadows import visible
 
-TOMBSTONES_LEVEL: Final = 7
 CHECKS_AT_ONCE: Final = 256
 VERSIONS_KEPT: Final = 500_000
 """The maximum number of lost documents whose versions are remembered, at about 100 bytes each."""
@@ -92,16 +90,12 @@ class Deletions:
         Either is enough, because a new document removes the tombstone and a full namespace keeps no version.
         The tombstone comes first, because it is in the device's own shard.
         """
-        client, key, level = self._client, device.encode(), cluster_of(self._client).feature_level
-        is_deleted = not 0 < level < TOMBSTONES_LEVEL and await has_tombstone(client, key)
-        is_kept = (is_deleted and level >= RULES_LEVEL) or 0 < level < TOMBSTONES_LEVEL
-        if (
-            is_kept
-            or (await client.get(DELETED_PREFIX + key, level=Level.LINEARIZABLE)).value == b"%d" % version
-        ):
-            self._lost_versions.pop(device, None)
-        elif not is_deleted:
-            return
+        key = device.encode()
+        if not await has_tombstone(self._client, key):
+            kept = await self._client.get(DELETED_PREFIX + key, level=Level.LINEARIZABLE)
+            if kept.value != b"%d" % version:
+                return
+        self._lost_versions.pop(device, None)
         announce()
 
     async def _raise_version(self, device: str, resend: Callable[[str], Awaitable[object]]) -> None:

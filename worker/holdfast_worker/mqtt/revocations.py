@@ -28,8 +28,7 @@ CALL_S: Final = 8.0
 PAUSE_S, PAUSE_OLDER_S = 0.02, 0.5
 """The pauses between calls.
 
-The longer one is for an older release, or a node with older permissions, which sends the whole list
-immediately.
+The longer one is for a node with older permissions, which sends the whole list immediately.
 """
 
 
@@ -64,10 +63,7 @@ class Revocations:
         if (incarnation := cluster_of(self._run.client).incarnation) != self._incarnation:
             self._version, self._incarnation = 0, incarnation  # a recovery may set the version back
         response = await self._fetch()
-        keys = {*response.keys, *(each.key for each in response.revocations)}
-        if not response.version:  # from the placement leader, through a node of an older release
-            self._keys, self._version = keys, 0
-            return False
+        keys = set(response.keys)
         if response.version > self._version:
             self._keys, self._version = keys, response.version
         else:
@@ -83,5 +79,5 @@ class Revocations:
         except HoldfastError as error:
             message = f"it serves no device until it can find out which devices are revoked: {error}"
             if error.reason is Reason.PERMISSION_DENIED:
-                message += ". The admin permission on the namespace is enough once all nodes are upgraded"
+                message += ". The bridge needs the admin permission on the namespace"
             raise RetryError(message) from None

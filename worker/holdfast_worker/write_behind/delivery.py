@@ -20,7 +20,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, Protocol
 
 import msgspec
-from holdfast._admin.clients import cluster_of, increment, present_shard
+from holdfast._admin.clients import increment, present_shard
 from holdfast._shared import retry
 from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast._shared.retry import NOT_YET
@@ -69,8 +69,6 @@ RECOUNT_MS: Final = 10_000
 
 Otherwise it could expire at each attempt.
 """
-SETTLING_LEVEL: Final = 7
-"""The feature level of Increment.settles."""
 _RECOUNTED: Final = Refusal("the increments are being added to the number of the row", is_lock=True)
 
 
@@ -210,7 +208,7 @@ class Delivery:
         ttl_ms = max(change.ttl_ms, RECOUNT_MS) if change.ttl_ms else None
         fits = max(abs(number), abs(number + int(change.value or 0))) < 1 << 63
         try:
-            if fits and cluster_of(self._client).feature_level >= SETTLING_LEVEL:
+            if fits:
                 summand = Increment(by=number, ttl_ms=ttl_ms or 0, settles=change.counted_at)
                 await increment(self._client, change.key, summand)
             else:

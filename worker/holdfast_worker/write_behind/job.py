@@ -15,7 +15,6 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from holdfast._admin.clients import cluster_of
 from holdfast._shared.text import bytes_text
 from holdfast.changes import Change, ChangePage, Consumer, Refusals, Round
 from holdfast.errors import HoldfastError, Reason
@@ -26,8 +25,7 @@ from holdfast_worker.run import RetryError, Run
 from holdfast_worker.write_behind.copies.claim import Claim, undecided
 from holdfast_worker.write_behind.database.dialect import Refusal, Stage
 from holdfast_worker.write_behind.delivery import Delivery, suppress_outages
-from holdfast_worker.write_behind.mapping import RISKS
-from holdfast_worker.write_behind.settings import MARKS_LEVEL, Settings
+from holdfast_worker.write_behind.settings import Settings
 from holdfast_worker.write_behind.storing import Storing
 from holdfast_worker.write_behind.table import Table
 
@@ -144,14 +142,8 @@ class WriteBehind:
 
     def _report(self, **stats: object) -> None:
         doing = "copying to" if self._state.is_copying else "storing in"
-        unsafe = self._table.unsafe
-        if (
-            self._settings.mapping.accepts is None
-            and cluster_of(self._run.client).feature_level < MARKS_LEVEL
-        ):
-            unsafe = [*unsafe, f"{RISKS['old-level']}: run `holdfast cluster upgrade`"]
         differences = {bytes_text(key[:200]): name for key, name in self._delivery.differences.items()}
-        extras = {"retried": self._delivery.retried, "differences": differences, "unsafe": unsafe}
+        extras = {"retried": self._delivery.retried, "differences": differences, "unsafe": self._table.unsafe}
         details: dict[str, object] = {name: each for name, each in extras.items() if each}
         self._stats |= stats | {"details": details | {"complete_ms": self._complete_ms}}
         has_begun = self._complete_ms and self._delivery.has_scanned.is_set()

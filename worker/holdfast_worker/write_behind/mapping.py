@@ -15,7 +15,6 @@ DEVICE_FIELDS: Final = (*SECTIONS, "name", "delta", "created", "heard")
 TYPES: Final = ("text", "integer", "number", "boolean", "json", "timestamp", "bytes")
 """The column types that are available for a table that the job creates."""
 RISKS: Final = {
-    "old-level": "below feature level 5, a write hides a queued removal, and an increment can reset its row",
     "missing-as-null": "a field that a value lacks or misspells empties its column",
     "unloaded-defaults": "the default of a field that a loader of `Cached` leaves out replaces its column",
     "untyped-key": "a key is stored as text, so it misses a row that has it as a number",
@@ -31,8 +30,6 @@ RISKS: Final = {
     "inheritance": "a key may have several rows, which are all changed",
 }
 """The risks that a job refuses unless `--accept` names them."""
-FORMER_RISKS: Final = ("changing-triggers", "converted-values")
-"""The names that `--accept` still allows, although no job refuses these risks any more."""
 
 _SOURCE: Final = re.compile(rf"\s*(?P<column>{NAME})(?::(?P<type>\w+))?(?:=(?P<path>{PATH}))?(?:,(?=.)|\Z)")
 
@@ -57,8 +54,10 @@ class Mapping(msgspec.Struct, frozen=True):
         sources: The other columns. If empty, the column `value` or the sections of a device are used.
         devices: Whether the values are device documents.
         rounds: Whether SQLite's integer columns round fractions, and a number that is too small becomes 0.
+            Only jobs that earlier releases have stored can have it.
         only_updates: Whether rows are only updated, and never added or deleted.
         accepts: The accepted RISKS, or None if the job predates these checks and only reports its risks.
+            A stored job may also name risks that no longer exist.
     """
 
     table: str

@@ -65,7 +65,7 @@ class Peers:
                     f" if it is gone, use --take-over or delete its row in {POSITIONS}"
                 )
             elif not position.notes.incarnation:
-                self._advice[name] = f"job {position.job} must run, on a worker newer than 0.3.0"
+                self._advice[name] = f"job {position.job} must run"
         return ended
 
     def is_foreign(self, position: Position) -> bool:

@@ -3,7 +3,7 @@
 Invariants:
 - The row changes only by a claim, or from the writer and position that this object has last committed.
 - The table keeps its five columns, as a worker may have no privilege to alter it. `Notes` are appended to
-  the id in the `writer` column. A 0.3.0 worker, which would not update them, erases them with its claim.
+  the id in the `writer` column. A row that 0.3.0 has written has none.
 
 See docs/internals/write-behind.md.
 """

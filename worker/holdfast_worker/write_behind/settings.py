@@ -13,9 +13,7 @@ from holdfast_worker.write_behind.mapping import Mapping
 
 KIND: Final = "write-behind"
 FORMAT: Final = 2
-"""The format of jobs with settings that a worker of 0.3.0 would ignore."""
-MARKS_LEVEL: Final = 5
-"""The feature level from which changes have marks."""
+"""The `Job.format` of a job that is created or changed. Stored jobs may have a lower one."""
 Revisions = tuple[tuple[bytes, int | None], ...]
 """The start of each range, with its revision or None if that is unknown."""
 Winner = Literal["cache", "database"]
@@ -51,7 +49,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             began.
         copy: What happens to keys that are only copied. With "careful", keys with a time to live replace no
             row, because they may be fills of `Cached`.
-        copy_number: The value to which a 0.3.0 worker raises the consumer's copy number.
         queue_bytes: The queue size for a new consumer after a restore.
         term: A random id that is new when the job is created, and whenever an operator has decided which side
             is right.
@@ -70,7 +67,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     consumer_id: int
     incarnation: int
     copy: Literal["none", "careful", "overwrite"] = "none"
-    copy_number: int = 0
     queue_bytes: int | None = None
     creates_table: bool = False
     term: str = msgspec.field(default_factory=new_term)

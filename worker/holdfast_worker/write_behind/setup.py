@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
-from holdfast._admin.clients import cluster_of
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.text import bytes_text, count_text
@@ -15,12 +14,11 @@ from holdfast.changes import Consumer
 from holdfast.client import Client
 from holdfast.errors import HoldfastError
 
-from holdfast_worker.procedures import FAILING, ObstacleError, ProcedureError, RequestError, Tracker
-from holdfast_worker.write_behind.mapping import RISKS, Mapping
+from holdfast_worker.procedures import FAILING, ProcedureError, RequestError, Tracker
+from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.settings import (
     FORMAT,
     KIND,
-    MARKS_LEVEL,
     Past,
     Settings,
     State,
@@ -89,12 +87,6 @@ async def create(tracker: Tracker, job: Job, request: Request) -> Entry:
 
 
 async def _check(tracker: Tracker, job: Job, request: Request) -> None:
-    if cluster_of(tracker.client).feature_level == MARKS_LEVEL - 1 and not request.mapping.allows(
-        "old-level"
-    ):
-        raise ObstacleError(
-            f"{RISKS['old-level']}: run `holdfast cluster upgrade`, or add --accept old-level"
-        )
     if request.waits:
         await tracker.check_can_run(msgspec.structs.replace(job, format=FORMAT))
 
@@ -164,12 +156,11 @@ async def resolve(
     copy = settings.copy if past and (state.is_copying or state.term != settings.term) else "none"
     settings = msgspec.structs.replace(
         settings, consumer_id=consumer.id, incarnation=consumer.incarnation, term=new_term(),
-        copy="overwrite" if trust == "cache" else copy, copy_number=consumer.copy_number + 1,
+        copy="overwrite" if trust == "cache" else copy,
         is_new=False, begins_empty=trust == "database", takes_over=takes_over, past=past, unclear=unclear,
         restored=(), may_be_clone=trust == "newer" and _may_be_clone(settings, state, old, consumer),
     )  # fmt: skip
-    needed = FORMAT if past else job.format
-    return await tracker.jobs.change(job, settings=_plain(settings), paused=False, format=needed)
+    return await tracker.jobs.change(job, settings=_plain(settings), paused=False, format=FORMAT)
 
 
 async def _forget_images(tracker: Tracker, job: Job, settings: Settings) -> None:

@@ -44,16 +44,10 @@ def test_only_newer_rights_let_a_thing_in_again(nodes):
     assert nodes.after(listing(5, "a")) == "a"
     assert nodes.after(listing(5)) == "a"
     assert nodes.after(listing(4, "b")) == "ab"
+    assert nodes.after(listing(0)) == "ab"
     assert nodes.after(listing(6, "c")) == "c"
     nodes.incarnation = 2
     assert nodes.after(listing(3, "a")) == "a"
-
-
-def test_the_whole_list_of_an_older_release_counts(nodes):
-    """It has no version."""
-    nodes.after(listing(5, "a"))
-
-    assert nodes.after(pb.ListRevocationsResponse(revocations=[{"key": revocation_key("b")}])) == "b"
 
 
 @pytest.mark.parametrize("step", ["load", "follow"])
