@@ -291,8 +291,8 @@ def test_an_insert_overwrites_no_row_but_its_own(database: Database) -> None:
 class Device:
     """The store of one document, whose updates reach the table `t`."""
 
-    now_ms, age_ms, found_tombstone, has_rows, home = 1000, 0, False, True, Home(1, is_stored=True)
-    has_tombstones, elapsed_ms = True, 0
+    now_ms, age_ms, elapsed_ms, found_tombstone = 1000, 0, 0, False
+    home, rules = Home(1, is_stored=True), DeviceRules(is_adopted=True)
 
     def __init__(self, database: Database) -> None:
         kind = "text" if database.is_sqlite else "jsonb"
@@ -306,10 +306,8 @@ class Device:
     async def read(self, key: bytes) -> tuple[bytes, int]:
         return (self.value, self.revision) if key == b"p/d" else (b"", 0)
 
-    rules, has_answers, has_defaults = DeviceRules(is_adopted=True), True, True
-
     async def write(self, request):
-        return await carry_out(methods.WRITE_OF[type(request)](request, self), self)
+        return await carry_out(methods.WRITE_OF[type(request)](request), self)
 
     async def ask(self, operation: Operation) -> Result:
         self.revision += 1

@@ -101,7 +101,7 @@ _BY_SCHEDULE = (
         "An abort leaves the change with the devices that have not fetched it.",
         _DESIGN,
         "A device of the canary is offline until after the abort.",
-        (Edit(_JOB, "{**_WITHDRAW, **await", "{**await"),),
+        (Edit(_JOB, "{**_WITHDRAW, **self", "{**self"),),
     ),
     Bug(
         "rollout-pending-answers",

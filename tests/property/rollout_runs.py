@@ -55,8 +55,8 @@ def shards_of(prefix):
 class Keys:
     """`methods.Store`. written: gets the key and value of each write of a document."""
 
-    has_queues = has_connections = has_trials = has_rows = has_answers = has_defaults = may_read_all = True
-    searches_at_shards = judges_at_shards = has_tombstones = found_tombstone = is_hashed = False
+    may_read_all = True
+    searches_at_shards = found_tombstone = is_hashed = False
     elapsed_ms = age_ms = 0
     is_full = False
     home, rules = Home(0), NO_RULES
@@ -91,7 +91,7 @@ class Keys:
 
     async def write(self, request):
         is_step = isinstance(request, cache_pb2.DeviceStep)
-        write = DeviceStep(request, self.allow) if is_step else methods.WRITE_OF[type(request)](request, self)
+        write = DeviceStep(request, self.allow) if is_step else methods.WRITE_OF[type(request)](request)
         return await carry_out(write, self)
 
     async def schema(self):
@@ -112,9 +112,6 @@ class Cluster:
 
     def __init__(self, admin, feed):
         self.admin, self.feed = admin, feed
-
-    async def has_current_nodes(self):
-        return True
 
     async def ranges_of(self, prefix):
         return shards_of(prefix.encode())

@@ -70,7 +70,6 @@ class Run:
 
     def __init__(self, seed):
         self.random, self.world, self.model = random.Random(seed), World(), Model()
-        self.world.keys.has_tombstones = True
         self.table, self.firmware = {name: [] for name in NAMES}, [*map(Firmware, NAMES)]
         self.numbers, self.workers, self.rollouts = itertools.count(1), {}, []
         self.started, self.story = 0, []

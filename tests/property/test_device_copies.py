@@ -1,17 +1,16 @@
 """Wherever the bytes of a document go, its device misses nothing, and versions never fall."""
 
-import asyncio
 import json
 import random
 
 import pytest
 from holdfast._shared.device_rules import NO_RULES
 from holdfast._shared.documents import methods
+from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.home import home_of
 from holdfast._shared.documents.store import DELETED_PREFIX
 from holdfast._shared.revised import ending_with
 from holdfast.devices._fake import carry_out
-from holdfast.errors import InvalidError
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import devices_pb2 as pb
 from holdfast_chaos.checkers.services.fleet import merge
@@ -20,16 +19,12 @@ from holdfast_chaos.checkers.services.fleet import merge
 class Place:
     """A namespace of one shard, as `methods.Store`. Each counts revisions from 1."""
 
-    now_ms, age_ms, elapsed_ms, has_queues = 1000, 0, 0, True
-    has_answers = has_defaults = has_tombstones = found_tombstone = False
+    now_ms, age_ms, elapsed_ms, found_tombstone = 1000, 0, 0, False
     rules = NO_RULES
 
-    def __init__(self, name="fleet", drawn=0, incarnation=1, *, seals=True):
-        self.home = home_of(name, drawn, incarnation, seals)
+    def __init__(self, name="fleet", drawn=0, incarnation=1):
+        self.home = home_of(name, drawn, incarnation)
         self.keys, self.revision = {}, 0
-
-    def upgrade(self):
-        self.home = self.home._replace(seals=True)
 
     def put(self, value, name="d"):
         self.revision += 1
@@ -42,7 +37,7 @@ class Place:
         return self.keys.get(key, (b"", 0))
 
     async def write(self, request):
-        return await carry_out(methods.WRITE_OF[type(request)](request, self), self)
+        return await carry_out(methods.WRITE_OF[type(request)](request), self)
 
     async def ask(self, operation):
         if operation.HasField("put"):
@@ -51,9 +46,8 @@ class Place:
         if operation.HasField("delete"):
             return cache.Result(revision=self.keys.pop(operation.key)[1])
         swap = operation.compare_and_set
-        assert swap.ends_with_revision == self.home.seals
-        value = ending_with(swap.value, self.revision + 1) if swap.ends_with_revision else swap.value
-        self.put(value, operation.key.decode())
+        assert swap.ends_with_revision
+        self.put(ending_with(swap.value, self.revision + 1), operation.key.decode())
         return cache.Result(revision=self.revision)
 
     def call(self, method, device="d", **fields):
@@ -64,6 +58,13 @@ class Place:
 
     def set(self, device="d", **desired):
         return self.call("Update", device, desired=json.dumps(desired))
+
+    def set_unsealed(self, **desired):
+        """Writes the document as 0.2.0 did, without a seal and a version. Returns its point."""
+        document = Document("d", *self.keys.get(b"d", (b"", 0)), self.now_ms)
+        document.patch("desired", desired, replace=False)
+        self.put(document.encoded())
+        return Document("d", *self.keys[b"d"], self.now_ms).point("desired")
 
 
 OTHERS = {
@@ -117,13 +118,11 @@ def test_a_copy_under_another_name_is_noticed_although_it_gets_the_same_revision
 
 
 def test_a_copy_without_a_seal_is_noticed_by_revisions_that_its_key_has_not_reached():
-    """Both namespaces are from before feature level 4, and the copy gets the revision of the point."""
-    first, other = Place(seals=False), Place("other", seals=False)
-    first.set(a=1)
-    point = first.call("Get").document.desired.point
-    first.set(a=2)
+    """Both namespaces are from before seals, and the copy gets the revision of the point."""
+    first, other = Place(), Place("other")
+    point = first.set_unsealed(a=1)
+    first.set_unsealed(a=2)
     other.put(first.get())
-    other.upgrade()
     assert other.call("Sync", since=point).patch == '{"a":2}'
 
 
@@ -154,7 +153,7 @@ def test_versions_rise_whichever_bytes_come_back(seed):
 def test_the_first_call_fixes_the_version_of_a_copy(method):
     """Otherwise `if_version` would never hold."""
     place = Place()
-    place.call("Sync")
+    place.set(a=0)
     place.put(place.get())
     place.now_ms += 1000
     found = place.call(method)
@@ -174,13 +173,12 @@ def test_a_recovery_is_a_copy_although_revisions_stay():
     assert found.version > 2
 
 
-@pytest.mark.parametrize("seals", [True, False])
-def test_a_second_restore_leaps_beyond_the_first(seals):
-    """Also of a backup from before feature level 4."""
-    place = Place(seals=seals)
+@pytest.mark.parametrize("write", [Place.set, Place.set_unsealed])
+def test_a_second_restore_leaps_beyond_the_first(write):
+    """Also of a backup without seals."""
+    place = Place()
     place.now_ms = 1_700_000_000_000
-    place.set(a=1)
-    place.upgrade()
+    write(place, a=1)
     place.now_ms += 1000
     backup, seen = place.get(), place.set(a=2).version
     for _ in range(2):
@@ -191,12 +189,11 @@ def test_a_second_restore_leaps_beyond_the_first(seals):
         seen = max(place.set(a=number).version for number in range(50))
 
 
-def test_bytes_from_before_the_upgrade_do_not_lower_the_version():
+def test_bytes_without_a_seal_do_not_lower_the_version():
     """Nothing tells them from a document that was not written since."""
-    place = Place(seals=False)
-    place.set(a=1)
+    place = Place()
+    place.set_unsealed(a=1)
     saved = place.get()
-    place.upgrade()
     place.now_ms += 1000
     seen = place.set(a=2).version
     place.now_ms += 1000
@@ -215,35 +212,45 @@ def test_a_mirror_has_the_versions_of_its_source_until_it_is_promoted():
     assert mirror.set(a=2).version > 1000
 
 
-def test_an_upgrade_keeps_points_and_starts_versions():
-    """Before it, what older nodes would do differently is refused."""
-    place = Place(seals=False)
-    assert place.set(a=1, b=1).version == 0
-    old = place.call("Sync").point
-    place.set(a=2)
-    latest = place.call("Sync", since=old).point
-    for method, fields in (("Update", {"desired": '{"a":2}', "resend": True}), ("Import", {})):
-        with pytest.raises(InvalidError, match="feature level 4"):
-            asyncio.run(methods.UNARY[method](place, getattr(pb, f"Devices{method}Request")(**fields)))
-    place.upgrade()
+def test_a_document_without_a_seal_keeps_its_points_and_gets_a_version():
+    place = Place()
+    old = place.set_unsealed(a=1, b=1)
+    latest = place.set_unsealed(a=2)
     assert place.call("Sync", since=latest, reported='{"r":1}').point == latest
     assert place.set(c=3).version > 0
     assert [place.call("Sync", since=point).patch for point in (old, latest)] == ['{"a":2,"c":3}', '{"c":3}']
 
 
+@pytest.mark.parametrize(
+    ("method", "fields"),
+    [("Update", {"desired": '{"a":1}'}), ("Import", {"document": {"desired": {"json": '{"a":1}'}}})],
+)
+def test_a_stored_receipt_without_a_version_never_gives_that_of_another_write(method, fields):
+    place = Place()
+    place.call(method, request_id="once", **fields)
+    document = Document("d", place.get(), place.revision, place.now_ms, place.home)
+    document.record.receipts[0].ClearField("version")
+    place.keys[b"d"] = ending_with(document.encoded(), place.revision), place.revision
+
+    assert place.call(method, request_id="once", **fields).version == 1
+    place.call("Update", labels='{"site":"oslo"}')
+    assert place.call(method, request_id="once", **fields).version == 0
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_a_device_has_its_settings_after_any_sync(seed):
-    """The current bytes move among namespaces, some from before feature level 4, whose revisions coincide."""
+    """The current bytes move among namespaces, some from before seals, whose revisions coincide."""
     rng = random.Random(seed)
-    places = [Place(f"old{n}", seals=False) for n in range(2)] + [Place("new", 1)]
+    places = [Place(f"old{n}") for n in range(2)] + [Place("new", 1)]
     place, wanted, known = places[0], {}, {"": {}}
-    place.set()
-    for step in range(25):
-        if step == seed % 5:
-            for each in places:
-                each.upgrade()
-        if place.home.seals and rng.random() < 0.3:
+    place.set_unsealed()
+    for step in range(seed % 5):
+        patch = {rng.choice("abc"): rng.choice([None, step])}
+        wanted = merge(wanted, patch)
+        known[place.set_unsealed(**patch)] = wanted
+    for step in range(seed % 5, 25):
+        if rng.random() < 0.3:
             saved, place = place.get(), rng.choice(places)
             place.put(saved)
         patch = {rng.choice("abc"): rng.choice([None, step])}

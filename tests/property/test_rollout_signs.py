@@ -8,7 +8,6 @@ import json
 import pytest
 from holdfast._shared.documents import methods
 from holdfast._shared.documents.connections import RUN
-from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.store import BRIDGE_KEY
 from holdfast._shared.jobs.records import Job
 from holdfast.v1 import cache_pb2, devices_pb2
@@ -16,7 +15,7 @@ from holdfast_worker.mqtt import fetches, presence
 from holdfast_worker.mqtt.topics import Settings
 from holdfast_worker.run import Run
 
-from tests.property.rollout_runs import DEADLINE_S, SOAK_S, Keys, World
+from tests.property.rollout_runs import DEADLINE_S, SOAK_S, World
 from tests.property.rollout_steps import ALL, ended, in_world
 
 CAME = "New client connected from ::1:4711 as d (p2, c1, k2)."
@@ -329,19 +328,6 @@ async def test_an_undo_has_the_same_verdicts(world, before, obeys, after, verdic
     found = await world.work("it")
 
     assert (found.state, found.verdicts[verdict], await bridge.verdict()) == ("undone", 1, verdict)
-
-
-@in_world
-async def test_nothing_new_is_stored_below_the_feature_level(world, monkeypatch):
-    monkeypatch.setattr(Keys, "has_trials", False)
-    bridge = await begun(world)
-    await bridge.obey()
-    await bridge.log(CLOSED)
-    await ended(world, "it", "undo")
-
-    record = Document("d", *await world.keys.read(b"d"), 0).record
-
-    assert (record.marks[0].HasField("trial"), record.connection.HasField("was_brief")) == (False, False)
 
 
 @in_world

@@ -478,8 +478,6 @@ async def test_a_report_confirms_nothing_while_the_bad_value_may_wait_at_the_bro
 @in_world
 async def test_a_device_that_clears_unknown_settings_keeps_its_own(world):
     """Some firmware sends `"desired": null` with each report."""
-    world.keys.has_tombstones = True
-
     await send(world, desired={}, reported={"x": 1}, replace_paths=["desired"], from_device=True)
 
     assert not (await sync(world)).full

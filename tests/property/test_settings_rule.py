@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import Counter
+from unittest import mock
 
 import pytest
-from holdfast import InvalidError
 from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.documents import methods
+from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.marks import MARKS_MAX
-from holdfast.v1 import devices_pb2
+from holdfast.v1 import cache_pb2, devices_pb2
+from holdfast_node.rollouts import selecting
+from holdfast_node.v1.rollout_search_pb2 import RolloutSearch
 
 from tests.property import settings_runs
 from tests.property.rollout_runs import Keys, World
@@ -229,25 +232,47 @@ async def test_a_row_decides_after_an_undo_unless_mqtt_needs_a_value(world, has_
     assert world.desired() == {"d": after}
 
 
+async def store_old_mark(world, device, fields):
+    """Makes a device's mark one without `covered`, `knows_unsets` and `labels`, as 0.6.0 stored it."""
+    value, revision = await world.keys.read(device.encode())
+    document = Document(device, value, revision, world.keys.now_ms, world.keys.home)
+    (mark,) = document.record.marks
+    for name in ("covered", "knows_unsets", "labels", "unproven"):
+        mark.ClearField(name)
+    mark.fields = fields
+    swap = {"revision": revision, "value": document.encoded(), "ends_with_revision": True}
+    await world.keys.ask(cache_pb2.Operation(key=device.encode(), compare_and_set=swap))
+
+
 @in_world
-async def test_documents_from_below_level_8_keep_their_settings_and_learn_their_defaults(world, monkeypatch):
-    monkeypatch.setattr(Keys, "has_defaults", False)
+async def test_documents_with_the_marks_of_0_6_0_keep_their_settings_and_learn_their_defaults(world):
     for name in ("own", "unset", "unset before"):
         await world.update(name, desired={"tz": "own"} if name != "unset" else {}, labels=IN_OSLO)
     await group(world, tz="oslo", hz=50)
     for name in ("unset", "unset before"):
         await world.update(name, desired={"tz": None})
-    with pytest.raises(InvalidError, match="feature level 8"):
-        await reset(world, "own", "tz")
+    await store_old_mark(world, "own", '[[["hz"],1,null,0]]')
+    await store_old_mark(world, "unset", '[[["tz"],1,null,1],[["hz"],1,null,0]]')
+    await store_old_mark(world, "unset before", '[[["hz"],1,null,0]]')
     before = world.desired()
 
-    monkeypatch.setattr(Keys, "has_defaults", True)
     await world.work("oslo", 2)
     assert world.desired() == before
 
     for name in before:
         await reset(world, name, "tz")
     assert world.desired() == {name: {"tz": "oslo", "hz": 50} for name in before}
+
+
+@in_world
+async def test_a_search_tells_the_shards_of_0_7_0_that_documents_have_seals(world):
+    await group(world, tz="oslo")
+
+    with mock.patch.object(selecting, "Walk", wraps=selecting.Walk) as walk:
+        await world.outcomes("oslo")
+
+    query = walk.call_args.args[1]
+    assert RolloutSearch.FromString(query.rollout).home.seals
 
 
 @in_world

@@ -11,7 +11,6 @@ from holdfast.errors import error
 from holdfast.types import Outcome
 from holdfast.v1 import devices_pb2 as pb
 from holdfast_node.cache import sessions
-from holdfast_node.devices import writer
 from holdfast_node.devices.writer import DeviceWriter
 
 from tests.virtual.devices import SPACE, Stream, call, fleet
@@ -107,19 +106,17 @@ async def test_an_idempotency_key_makes_a_unary_write_count_once_at_any_node(clu
 
 
 @pytest.mark.parametrize("method", ["Update", "Import"])
-@pytest.mark.parametrize(("level", "version"), [(7, 0), (8, 1)])
 @with_cluster(1)
-async def test_a_receipt_never_gives_the_version_of_another_write(cluster, contexts, method, level, version):
+async def test_a_receipt_never_gives_the_version_of_another_write(cluster, method):
     await fleet(cluster)
     stub = cluster.stubs(1).devices
-    contexts[0].feature_level = level
 
     def write():
         return call(stub, method, "lamp", request_id="once", **WRITES[method])
 
     assert [(await write()).version, (await write()).version] == [1, 1]
     await call(stub, "Update", "lamp", labels='{"site":"oslo"}')
-    assert (await write()).version == version
+    assert (await write()).version == 1
 
 
 @with_cluster(1)
@@ -187,13 +184,10 @@ async def test_a_session_whose_values_are_full_still_keeps_answers(cluster, monk
     assert again == first
 
 
-@pytest.mark.parametrize("level", [7, 8])
 @with_cluster(1)
-async def test_the_retry_by_a_node_tells_that_the_document_was_created(cluster, contexts, monkeypatch, level):
+async def test_the_retry_by_a_node_tells_that_the_document_was_created(cluster, monkeypatch):
     await fleet(cluster)
     stub, answer, answered = cluster.stubs(1).devices, DeviceWriter._answer, set()
-    contexts[0].feature_level = level
-    monkeypatch.setattr(writer, "ANSWERS_LEVEL", 8 if level == 8 else 9)
 
     def lose_first_answer(self, call, *more):
         if call.op.key not in answered:
@@ -223,17 +217,4 @@ async def test_of_two_deletes_that_begin_without_a_connection_only_one_finds_the
     cluster.nodes[1].start()
 
     with slow_disks(cluster.nodes[1], seconds=0.2):
-        assert await racing_deletes(clients) == [False, True]
-
-
-@with_cluster(1, settings="initial_level = 7")
-async def test_clients_that_connected_before_the_upgrade_get_its_promises(cluster):
-    clients = [await fleet(cluster), await cluster.client(SPACE)]
-    await asyncio.gather(*(client.devices.get("lamp") for client in clients))
-    await cluster.hear_of(1)
-    await cluster.ask("FinalizeUpgrade")
-    for client in clients:
-        await client.devices.update("lamp", {"a": 1})
-
-    with slow_disks(cluster.nodes[1], seconds=0.05):
         assert await racing_deletes(clients) == [False, True]

@@ -7,11 +7,9 @@ import json
 import random
 
 import pytest
-from holdfast import Reason
 
 from tests.virtual.devices import SPACE, call, fleet
 from tests.virtual.scenarios import SEED, with_cluster
-from tests.virtual.stubs import error_of
 
 pytestmark = pytest.mark.slow
 
@@ -91,20 +89,6 @@ async def test_rows_that_race_end_with_the_newest_and_a_deleted_row_stays_delete
     assert (await call(stubs[2], "Get", "lamp")).document.row_version == 11
     assert late.superseded
     assert await Firmware("gone").refresh(stubs[0]) == {}
-
-
-@with_cluster(1, settings="initial_level = 6")
-async def test_below_level_7_a_row_is_refused_and_a_delete_keeps_its_effect(cluster):
-    client = await fleet(cluster)
-    assert not await client.devices.delete("lamp")
-    stub = cluster.stubs(1).devices
-    await call(stub, "Update", "lamp", desired='{"mode":"eco"}')
-
-    refusal = await error_of(call(stub, "Update", "lamp", row=row(1, {})))
-    await call(stub, "Delete", "lamp")
-
-    assert (refusal.reason, refusal.field) == (Reason.INVALID, "row")
-    assert await Firmware("lamp").refresh(stub) == {}
 
 
 @with_cluster(1)

@@ -32,13 +32,11 @@ async def test_a_new_connection_is_checked_although_the_stream_to_its_address_wo
     with redirected(cluster.nodes.values(), other):
         async with client.watch(prefix="whose", or_snapshot=True) as watch:
             await client.devices.sync("gate", timeout_s=1)
-            (stream,) = client._backend.streams.ready()
-            stream.writes_devices = False  # as with a node of 0.6.0, a sync is now a unary call
             with pytest.raises(holdfast.HoldfastError):
-                await client.devices.sync("door", timeout_s=1)
+                await client.devices.set_schema({"type": "object"}, timeout_s=1)  # a unary call
             assert not watch.points
     theirs = (await cluster.client("fleet", endpoints=other.address)).devices
-    assert [await theirs.get("gate"), await theirs.get("door")] == [None, None]
+    assert [await theirs.get("gate"), await theirs.get_schema()] == [None, None]
     assert await client.devices.get("gate") is not None
     assert await whose(client) == "ours"
 

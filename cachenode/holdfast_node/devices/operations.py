@@ -83,7 +83,7 @@ def write_of_draft(
         if isinstance(swap := draft.change, Swap):
             write = Op(
                 call.sequence, COMPARE_AND_SET, call.key, not_after, check, swap.value, 0, swap.revision,
-                ends_with_revision=swap.ends_with_revision, answer=answer,
+                ends_with_revision=True, answer=answer,
             )  # fmt: skip
             return encode_document_write(write, draft.document.device.encode())
         operation = draft.operation()

@@ -14,9 +14,8 @@ from holdfast.types import Outcome
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.cache_pb2 import Operation
 
-from holdfast_node.feature_levels import ANSWERS_LEVEL
 from holdfast_node.requests import messages
-from holdfast_node.requests.call import IDEMPOTENCY_KEY, Call, StatusError
+from holdfast_node.requests.call import Call, StatusError
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Done
 from holdfast_node.requests.request import RequestSpec
@@ -59,9 +58,6 @@ def spec_of(request: Any, call: Call, context: NodeContext) -> RequestSpec:
     """
     if not (key := call.idempotency_key):
         return RequestSpec(request.namespace, operation_of(request))
-    if context.feature_level < ANSWERS_LEVEL:
-        why = f"needs feature level {ANSWERS_LEVEL} for devices: finish the upgrade, or set request_id"
-        raise messages.invalid(IDEMPOTENCY_KEY, why)
     # Any attempt may be a retry that has overtaken the first, so it is recorded like one.
     if isinstance(request, pb.DevicesUpdateRequest | pb.DevicesSyncRequest):
         request.first_attempt = False

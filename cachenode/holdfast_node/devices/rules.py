@@ -1,8 +1,8 @@
 """Keeps the rules of a namespace, its schema and its bridge's mark, in line with their two keys.
 
 The placement group stores the rules, and each shard has them in its policy. The keys are their portable form,
-which dumps, mirrors and releases below feature level 8 use. The leader of a key's shard reports when the two
-disagree, and the placement leader settles that.
+which dumps and mirrors use, and all that the data of earlier releases has. The leader of a key's shard
+reports when the two disagree, and the placement leader settles that.
 
 Invariants:
 - A key that exists becomes the rule. Deleting a key changes no rule, and only SetSchema removes a schema.
@@ -37,7 +37,6 @@ from holdfast_node.cache.keyspace.record import HEADER_BYTES
 from holdfast_node.cache.policy import Role
 from holdfast_node.devices import versions
 from holdfast_node.devices.store import ClusterStore
-from holdfast_node.feature_levels import RULES_LEVEL
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement.cluster import Namespace
 from holdfast_node.placement.commands import SetNamespace
@@ -48,8 +47,6 @@ from holdfast_node.rpc.placement.confirmation import confirm_settings
 from holdfast_node.rpc.placement.leader import LeaderCalls, Leading
 from holdfast_node.shard.shard import Shard
 
-OLDER_CACHE_S: Final = 0.55
-"""A little more than the time for which nodes of 0.6.0 and earlier use a schema that they have read."""
 RETRY_S, WARN_EVERY = 1.0, 60
 """The pause after a failure to settle, and the number of failures in a row that cause a warning."""
 KEY_WAIT_S: Final = 0.5
@@ -143,7 +140,7 @@ class RuleKeeper:
                     text = await stored_schema(store)
         else:
             text = await stored_schema(store)
-        if text is None and self._context.feature_level >= RULES_LEVEL and not store.age_ms:
+        if text is None and not store.age_ms:
             answer: pb.DevicesGetSchemaResponse | None = await self._leader.if_led(
                 at_leader, request, store.call
             )
@@ -152,11 +149,6 @@ class RuleKeeper:
 
     async def set_schema(self, request: pb.DevicesSetSchemaRequest, call: Call) -> Any:
         """Returns once the schema binds every later write, and so does the mark of a bridge."""
-        if self._context.feature_level < RULES_LEVEL:
-            response = await methods.set_schema(self._stores.store(request.namespace, call), request)
-            await asyncio.sleep(OLDER_CACHE_S)
-            if self._context.feature_level < RULES_LEVEL:
-                return response
         return await self._leader.at_leader(self._set_schema, request, call)
 
     async def _set_schema(self, leading: Leading, request: pb.DevicesSetSchemaRequest) -> Any:
@@ -208,7 +200,7 @@ class RuleKeeper:
     # ---- settling ----
 
     def _unsettled(self) -> tuple[str, ...]:
-        spaces = self._core.namespaces.values() if self._context.feature_level >= RULES_LEVEL else ()
+        spaces = self._core.namespaces.values() if self._context.is_formed else ()
         return tuple(space.name for space in spaces if _takes_device_writes(space) and self._disagrees(space))
 
     def _disagrees(self, space: Namespace) -> bool:

@@ -25,7 +25,6 @@ from holdfast.v1 import devices_pb2 as pb
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
 from holdfast_node.devices import levels, operations, repeats
 from holdfast_node.devices.fleet_watch import watch_fleet
-from holdfast_node.devices.forwarding import Routes
 from holdfast_node.devices.history import device_history
 from holdfast_node.devices.permissions import authorize, only_observes
 from holdfast_node.devices.rules import RuleKeeper
@@ -33,12 +32,6 @@ from holdfast_node.devices.signals import Signal, Signals
 from holdfast_node.devices.store import ClusterStore, Shared
 from holdfast_node.devices.versions import VersionCopies
 from holdfast_node.devices.writer import DeviceWriter
-from holdfast_node.feature_levels import (
-    DEVICE_CREDENTIALS_LEVEL,
-    DEVICES_LEVEL,
-    UNCACHED_ROWS_LEVEL,
-    VERSIONS_LEVEL,
-)
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
 from holdfast_node.requests import messages
@@ -70,9 +63,10 @@ Finish = Callable[[Any, Origin | None], None]
 class DevicesService:
     def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway, forwarder: Forwarder) -> None:
         self._context, self._core = context, core
-        routes = Routes(context, gateway, forwarder, self.in_task)
         copies = VersionCopies(core, self.own_store, self.in_task)
-        self._shared = Shared(routes, copies.write, asyncio.Lock(), Counter(), WeakValueDictionary(), {})
+        self._shared = Shared(
+            context, gateway, self.in_task, copies.write, asyncio.Lock(), Counter(), WeakValueDictionary(), {}
+        )
         self.rules = RuleKeeper(context, core, LeaderCalls(context, core, forwarder), self)
         self.writer = DeviceWriter(context, self)
         context.start_device_calls = self.writer.start
@@ -159,9 +153,7 @@ class DevicesService:
         is_device = context.authorizer.is_active and authorize(caller, namespace, method, request)
         if context.closing:
             raise error(Reason.STOPPED, "the node is shutting down")
-        self.check_namespace(
-            namespace, DEVICE_CREDENTIALS_LEVEL if is_device and caller.device else DEVICES_LEVEL
-        )
+        self.check_namespace(namespace)
         return is_device
 
     def names_of(self, namespace: str) -> tuple[str, ...]:
@@ -175,12 +167,8 @@ class DevicesService:
             return ()
         return "", namespace
 
-    def check_namespace(self, namespace: str, level: int = DEVICES_LEVEL) -> None:
-        """Raises INVALID if the namespace cannot hold devices, or the cluster is below the feature level."""
-        if self._context.feature_level < level:
-            raise messages.invalid(
-                "method", "needs a finished upgrade: `holdfast cluster upgrade` explains how"
-            )
+    def check_namespace(self, namespace: str) -> None:
+        """Raises INVALID if the namespace cannot hold devices."""
         space = self._core.namespaces.get(namespace)
         if space is not None and space.eviction.evicts:
             raise messages.invalid(
@@ -340,11 +328,9 @@ class DevicesService:
     def home(self, namespace: str) -> Home:
         """Returns the namespace's `Home`: its identity, and how its documents are stored."""
         context, space = self._context, self._core.namespaces.get(namespace)
-        seals = context.feature_level >= VERSIONS_LEVEL
-        consumers = space.consumers if space and context.feature_level >= UNCACHED_ROWS_LEVEL else ()
-        is_stored = bool(consumers) and any(each.stores for each in consumers)
+        is_stored = space is not None and any(each.stores for each in space.consumers)
         is_plain = space is not None and space.suits_plain_documents and self._has_capacity_for_plain()
-        return home_of(namespace, space.home if space else 0, context.incarnation, seals, is_stored, is_plain)
+        return home_of(namespace, space.home if space else 0, context.incarnation, is_stored, is_plain)
 
     def _has_capacity_for_plain(self) -> bool:
         """Returns whether there is capacity to store documents in plain form.

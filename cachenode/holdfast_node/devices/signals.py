@@ -28,7 +28,7 @@ from holdfast_node.shard.watcher import WatchBatch
 BEHIND_MS: Final = 3000
 """The most that a remote replica may lag before its signals are ended and reopened.
 
-The replica is probed for its lag, because a lagging node of release 0.4.0 would only go silent.
+The replica is probed, because a node that hangs cannot cancel its watches.
 """
 PROBE_S: Final = 5.0
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, NamedTuple
 from weakref import WeakValueDictionary
 
@@ -25,20 +25,11 @@ from holdfast.v1.types_pb2 import LEVEL_LINEARIZABLE
 from msgspec.structs import replace
 
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
-from holdfast_node.devices.forwarding import ForwardedWrite, Routes
+from holdfast_node.devices.forwarding import forward_write
 from holdfast_node.devices.repeats import operation_of
-from holdfast_node.feature_levels import (
-    ANSWERS_LEVEL,
-    CONNECTIONS_LEVEL,
-    DEFAULTS_LEVEL,
-    DEVICE_SEARCH_LEVEL,
-    INDEX_LEVEL,
-    QUEUES_LEVEL,
-    ROWS_LEVEL,
-    TOMBSTONES_LEVEL,
-    TRIALS_LEVEL,
-)
 from holdfast_node.requests.call import Call, Step
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.request import RequestSpec, Success, for_gets
 from holdfast_node.shard.origin import Origin
 
@@ -57,6 +48,7 @@ class Shared(NamedTuple):
     """The state that all calls of Devices share.
 
     Attributes:
+        in_task: Runs a coroutine, and passes its result or error to a callback.
         large: The lock held by the call whose turn it is to work on a large document.
         scanning: For each call, how many of its scans are under way or wait for their turn.
         searched: For each group, the lock of the scan that is under way. So a shard's leader gets one at a
@@ -64,7 +56,9 @@ class Shared(NamedTuple):
         runs: The run of each namespace's bridge, with the time until which it is valid.
     """
 
-    routes: Routes
+    context: NodeContext
+    gateway: Gateway
+    in_task: Callable[[Coroutine[Any, Any, Any], Callable[[Any], None]], None]
     copy_version: Callable[[ClusterStore, str, int], Awaitable[None]]
     large: asyncio.Lock
     scanning: Counter[ClusterStore]
@@ -75,15 +69,14 @@ class Shared(NamedTuple):
 class ClusterStore:
     """Reads and writes keys through the gateway, for a call whose permissions have been checked."""
 
+    searches_at_shards = True
+
     def __init__(
         self, shared: Shared, namespace: str, call: Call, home: Home, rules: DeviceRules = NO_RULES
     ) -> None:
-        self.routes, self._copy_version, self._large, self._scanning, self._searched, self._runs = shared
-        self._context, self._gateway, self.in_task = (
-            self.routes.context,
-            self.routes.gateway,
-            self.routes.in_task,
-        )
+        self._context, self._gateway, self.in_task = shared.context, shared.gateway, shared.in_task
+        self._copy_version, self._large, self._runs = shared.copy_version, shared.large, shared.runs
+        self._scanning, self._searched = shared.scanning, shared.searched
         self.namespace, self.caller = namespace, call.caller.cleared(namespace, call.clearance)
         self.call, self._answered_at = call, call.began
         self._has_begun = self._is_large = False
@@ -97,45 +90,9 @@ class ClusterStore:
         return self._context.routing.hashed_by(self.namespace) is not None
 
     @property
-    def has_queues(self) -> bool:
-        return self._context.feature_level >= QUEUES_LEVEL
-
-    @property
-    def searches_at_shards(self) -> bool:
-        return self._context.feature_level >= DEVICE_SEARCH_LEVEL
-
-    @property
-    def judges_at_shards(self) -> bool:
-        return self._context.feature_level >= INDEX_LEVEL
-
-    @property
     def may_read_all(self) -> bool:
         is_open = not self._context.authorizer.enabled
         return is_open or b"" in self.call.caller.permissions_to(self.namespace).read
-
-    @property
-    def has_connections(self) -> bool:
-        return self._context.feature_level >= CONNECTIONS_LEVEL
-
-    @property
-    def has_trials(self) -> bool:
-        return self._context.feature_level >= TRIALS_LEVEL
-
-    @property
-    def has_tombstones(self) -> bool:
-        return self._context.feature_level >= TOMBSTONES_LEVEL
-
-    @property
-    def has_rows(self) -> bool:
-        return self._context.feature_level >= ROWS_LEVEL
-
-    @property
-    def has_answers(self) -> bool:
-        return self._context.feature_level >= ANSWERS_LEVEL
-
-    @property
-    def has_defaults(self) -> bool:
-        return self._context.feature_level >= DEFAULTS_LEVEL
 
     @property
     def elapsed_ms(self) -> int:
@@ -281,7 +238,7 @@ class ClusterStore:
                 self._record_origin(key, outcome.origin, is_primary=True)  # a response states its own age
             done(getattr(outcome.result, field) if isinstance(outcome, Success) else outcome)
 
-        ForwardedWrite(self.routes, spec, step, finish).start()
+        forward_write(self._context, self._gateway, spec, step, finish)
 
     async def write(self, request: Any) -> Any:
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()

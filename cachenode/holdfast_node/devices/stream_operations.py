@@ -21,7 +21,6 @@ from holdfast_node.cache.results import OpResult
 from holdfast_node.devices import operations
 from holdfast_node.devices.service import DevicesService
 from holdfast_node.devices.store import LARGE_BYTES, is_from_primary
-from holdfast_node.feature_levels import ANSWERS_LEVEL
 from holdfast_node.requests.batch import Batch
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
@@ -47,8 +46,7 @@ class StreamOperations:
     def start(self, operation: pb.Operation, frame: Batch, call: Call, done: Done) -> None:
         kind = operation.WhichOneof("kind") or ""
         request = getattr(operation, kind)
-        is_recorded = bool(operation.not_after_ms) and self._context.feature_level >= ANSWERS_LEVEL
-        operations.check(kind, request, frame, is_recorded=is_recorded)
+        operations.check(kind, request, frame, is_recorded=bool(operation.not_after_ms))
         request.namespace, done = frame.namespace, partial(self._finish, kind, call, done)
         if kind == "get_device":
             request.token = frame.token if request.level == request.LEVEL_SESSION else b""

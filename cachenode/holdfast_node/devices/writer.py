@@ -43,7 +43,6 @@ from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.runs import untimely
 from holdfast_node.devices import operations, rules
 from holdfast_node.devices.store import LARGE_BYTES, ClusterStore, age_of
-from holdfast_node.feature_levels import ANSWERS_LEVEL
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.batch import Batch, Reply, Settled
 from holdfast_node.requests.call import Call, too_old
@@ -306,13 +305,8 @@ class DeviceWriter:
         if len(given.data) > LARGE_BYTES or len(found.value) > LARGE_BYTES:
             part.inputs.make_way()
         if call.write is None:
-            operations.check(
-                given.field,
-                given.request,
-                batch,
-                is_recorded=bool(call.op.not_after) and part.store.has_answers,
-            )
-            call.write = self.write_of[type(given.request)](given.request, part.store)
+            operations.check(given.field, given.request, batch, is_recorded=bool(call.op.not_after))
+            call.write = self.write_of[type(given.request)](given.request)
         now = self._context.now()
         may_write, elapsed_ms = call.may_write and not found.age_ms, int(1000 * (now - batch.began))
         in_session = bool(self._session_of(call))
@@ -330,7 +324,7 @@ class DeviceWriter:
         if draft.change is None:
             return None
         answer = b""
-        if in_session and part.shard.state.level >= ANSWERS_LEVEL:
+        if in_session:
             answer = _result_of(given.field, call.write.answer(draft))
         not_after = call.op.not_after or now_ms + max(1, int(1000 * (batch.deadline - now)))
         return operations.write_of_draft(draft, call.op, not_after, call.check, answer, batch.units)

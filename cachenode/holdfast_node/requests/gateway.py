@@ -73,11 +73,6 @@ A turn must answer more calls than it reads, or everybody waits behind a flood.
 """
 BEHIND_S: Final = 0.01
 """The interval at which writes check, after a pause of the node, whether their connections have been read."""
-OLDER_NODE: Final = "older_node"
-"""The `field` of the error that ends a device call on its way to a node without the writer.
-
-Its `leader` is the address of that node.
-"""
 _READS: Final = frozenset(("get", "scan", "get_many", "take"))
 
 
@@ -492,15 +487,6 @@ class Gateway:
                 lost = retry.connection_lost(f"{batch.address}: {why}", batch.is_started, request.is_write)
                 self._times.record_attempt(request, batch, None, lost.reason.name, self._context.now())
                 self._failed(request, batch, lost)
-
-    def on_older_node(self, batch: RequestBatch) -> None:
-        """Ends the requests, so that their owners can make the unary call that the node knows."""
-        message = f"the node at {batch.address} runs an earlier release: retry, and finish the upgrade"
-        older = error(Reason.STOPPED, message, field=OLDER_NODE, leader=batch.address)
-        for request in batch.requests.values():
-            if not request.is_over:
-                is_in_doubt = request.attempts and request.attempts.in_doubt
-                self._end(request, older.under(Outcome.UNKNOWN) if is_in_doubt else older)
 
     # ---- failures ----
 

@@ -133,7 +133,7 @@ class PeerLink(Link):
         super().__init__(address, owner.channels.open_stream, hello, owner.dialer, BACKLOG_S)
         self.session = session
         self._owner = owner
-        self._takes_tags = self._writes_devices = True  # until the welcome says otherwise
+        self._takes_tags = True  # until the welcome says otherwise
         self._takes_traces = False
         # How far the other node's clock is ahead, or None if it runs an earlier release.
         self._clock_ahead_ms: float | None = None
@@ -143,9 +143,7 @@ class PeerLink(Link):
 
     def push(self, batch: RequestBatch) -> None:
         """Queues a batch to be sent to the other node as one frame."""
-        if batch.is_for_devices and not self._writes_devices:
-            batch.sender.on_older_node(batch)
-        elif batch.session != self.session and not self._takes_tags:
+        if batch.session != self.session and not self._takes_tags:
             self._owner.send(batch, batch.session)
         else:
             self._waiting.append(batch)
@@ -208,7 +206,7 @@ class PeerLink(Link):
         owner.record_answer(self.address, has_answered=True)
         for stamp in welcome.stamps:
             owner.clocks.learn(stamp.group, stamp.stamp_ms, 1000 * owner.now())
-        self._takes_tags, self._writes_devices = welcome.takes_tags, welcome.writes_devices
+        self._takes_tags = welcome.takes_tags
         self._takes_traces = welcome.takes_traces
         if self.session != owner.session:
             self.target = None  # it is not used for long

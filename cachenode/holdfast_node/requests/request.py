@@ -18,7 +18,7 @@ from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode, get_of
 from holdfast_node.cache.encoding.plain import get_template
-from holdfast_node.cache.op import DEVICE_CALL, GET, QUEUE_KINDS, Op
+from holdfast_node.cache.op import GET, QUEUE_KINDS, Op
 from holdfast_node.cache.results import OpResult
 from holdfast_node.quotas.tenants.queue import Chunk
 from holdfast_node.quotas.tenants.tenants import Tenant
@@ -230,9 +230,6 @@ class Sender(Protocol):
     def on_lost(self, batch: RequestBatch, why: str) -> None:
         """Handles the loss of a batch, whose remaining operations will get no response."""
 
-    def on_older_node(self, batch: RequestBatch) -> None:
-        """Handles a batch of device calls that was not sent, because its node has no writer."""
-
 
 class RequestBatch(Batch):
     """Requests from one pass of the event loop that share their caller, session and target node.
@@ -247,8 +244,8 @@ class RequestBatch(Batch):
     """
 
     __slots__ = (
-        "address", "forwarded_for", "forwarded_with", "has_writes", "is_for_consumers", "is_for_devices",
-        "is_open", "is_started", "requests", "sender", "size_bytes",
+        "address", "forwarded_for", "forwarded_with", "has_writes", "is_for_consumers", "is_open",
+        "is_started", "requests", "sender", "size_bytes",
     )  # fmt: skip
 
     def __init__(
@@ -266,7 +263,6 @@ class RequestBatch(Batch):
         self.size_bytes = 0
         self.has_writes = first.is_write
         self.is_for_consumers = first.op.kind in QUEUE_KINDS
-        self.is_for_devices = first.op.kind == DEVICE_CALL
         self.is_open, self.is_started = True, False
 
     def has_capacity(self) -> bool:

@@ -55,17 +55,14 @@ class Rebuilt(NamedTuple):
 
 
 class Conditions(NamedTuple):
-    """What a change must know of its cluster and namespace.
+    """What a change must know of its namespace.
 
     Attributes:
         rules: The namespace's schema.
-        has_trials, has_defaults: As in `Store`.
         has_bridge: Whether the namespace has had an MQTT bridge.
     """
 
     rules: str = ""
-    has_trials: bool = False
-    has_defaults: bool = True
     has_bridge: bool = False
 
 
@@ -85,7 +82,7 @@ class Change:
     """
 
     def __init__(self, plan: pb.RolloutPlan, name: str, job_id: str, conditions: Conditions = ANY) -> None:
-        self._rules, self._has_trials, self.has_defaults, self._has_bridge = conditions
+        self._rules, self._has_bridge = conditions
         self.plan, self.name, self.id = plan, name, mark_id(job_id)
         self.values = patches.fields(patches.loads(plan.desired))
         self._selection, self._names = Selection(plan.selection), frozenset(plan.devices)
@@ -150,11 +147,11 @@ class Change:
         )
         mark.given_ms = document.now_ms - document.record.created_ms
         mark.listen_ms = (2 * plan.deadline_ms + plan.soak_ms) * plan.heard_again
-        self._begin_trial(mark, plan.soak_ms)
+        mark.trial.CopyFrom(DeviceRecord.Trial(soak_ms=plan.soak_ms))
         given = {each.path for each in draft.fields}
         exceptions = [each for each in marks.fields_of(earlier) if each.path not in given] if earlier else []
         fields = [*exceptions, *draft.fields]
-        if plan.standing and self.has_defaults:
+        if plan.standing:
             known = [each.path for each in fields if each.holder not in layers.NOTES]
             fields += [Field(path, len(path), None, Holder.OWN) for path in self.values if path not in known]
             mark.covered = patches.dumps([(path, self.values[path]) for path in covered]) if covered else ""
@@ -174,8 +171,8 @@ class Change:
         layers.add(document, mark)
 
     def lacking(self, mark: Mark) -> list[Path]:
-        """Returns the defaults that a mark neither holds nor keeps, as one from below feature level 8."""
-        if not (self.plan.standing and self.has_defaults):
+        """Returns the defaults that a mark neither holds nor keeps. An earlier release may have stored it."""
+        if not self.plan.standing:
             return []
         known = {*marks.paths_of(mark), *marks.covered_of(mark)}
         return [path for path in self.values if path not in known]
@@ -185,10 +182,6 @@ class Change:
         stack = layers.Stack(document, document.values("desired"), mark)
         stack.add_defaults({path: self.values[path] for path in paths})
         return self._checked(document, stack)
-
-    def _begin_trial(self, mark: Mark, soak_ms: int) -> None:
-        if self._has_trials:
-            mark.trial.CopyFrom(DeviceRecord.Trial(soak_ms=soak_ms))
 
     def _fallbacks(self, document: Document, fields: list[Field]) -> dict[Path, Any]:
         """Returns the values to restore for fields that had no desired value of their own.
@@ -218,7 +211,7 @@ class Change:
             return self._checked(document, stack) if is_final else Rebuilt(stack.settings(), stack)
 
         # A row and its groups decide the settings, but no delta tells an MQTT device of a deletion.
-        follows_row = mark.standing and document.record.HasField("row_version") and self.has_defaults
+        follows_row = mark.standing and document.record.HasField("row_version")
         may_fall_back = mark.HasField("fetched_ms") and (self._has_bridge or not follows_row)
         if may_fall_back and (fallbacks := _trusted(document, marks.fallbacks_of(mark))):
             with suppress(InvalidError):  # the device then keeps the rollout's value, and its verdict says so
@@ -290,7 +283,7 @@ class Change:
         if has_it or restored:
             mark.restored = patches.dumps(restored) if restored else ""
             mark.restored_ms = document.now_ms - document.record.created_ms
-            self._begin_trial(mark, undo_soak_ms(self.plan))
+            mark.trial.CopyFrom(DeviceRecord.Trial(soak_ms=undo_soak_ms(self.plan)))
         stack.save()
         marks.store_fields(mark, kept)
         mark.step, mark.withdrawn = step, True

@@ -46,7 +46,7 @@ class Claims:
         """Returns whether a mark is that of another active rollout, unless the device is moving from it."""
         if mark.id == self._change.id or (other := self._around.active(mark)) is None:
             return False
-        is_between_groups = mark.standing and self._change.plan.standing and other.has_defaults
+        is_between_groups = mark.standing and self._change.plan.standing
         return not is_between_groups or other.selects(document)
 
     def _older_group(self, document: Document, paths: Sequence[Path]) -> Change | None:

@@ -151,12 +151,7 @@ class Fleet:
 
     def _keeps_place(self, mark: Mark) -> bool:
         """Returns whether a device that returns to the group needs no new place in a stage."""
-        return (
-            self.state == "running"
-            and mark.standing
-            and self.change.has_defaults
-            and mark.HasField("given_ms")
-        )
+        return self.state == "running" and mark.standing and mark.HasField("given_ms")
 
     def vacancy(self, document: Document) -> Vacancy | None:
         """Returns why a device holds a place in a stage but not the change, if it does."""
@@ -194,8 +189,7 @@ class Fleet:
         return draft
 
     def _is_moving(self, document: Document) -> bool:
-        change = self.change
-        return change.plan.standing and change.has_defaults and moves.has_left_a_group(document, self._around)
+        return self.change.plan.standing and moves.has_left_a_group(document, self._around)
 
     def _draft_of_move(self, document: Document, *, is_dry: bool) -> Draft | None:
         if not self._is_moving(document):
@@ -209,7 +203,7 @@ class Fleet:
 
     def _covered(self, document: Document, draft: Draft) -> list[Path]:
         given = [each.path for each in draft.fields]
-        is_group = self.change.plan.standing and self.change.has_defaults
+        is_group = self.change.plan.standing
         return self._claims.unclaimed(
             document, [path for path in self.change.values if is_group and path not in given]
         )
@@ -219,7 +213,7 @@ class Fleet:
 
     def _awaits_other_group(self, document: Document) -> bool:
         """Returns whether another group is about to serve the device, and so to complete its move."""
-        for change, phase in self._around.groups_of(document) if self.change.has_defaults else ():
+        for change, phase in self._around.groups_of(document):
             mark = marks.find(document, change.id)
             if phase == "standing" and change.id != self.change.id and (mark is None or mark.withdrawn):
                 judgment = Fleet(change, phase, 0, self._around).judgment(document)

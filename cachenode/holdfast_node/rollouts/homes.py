@@ -26,7 +26,7 @@ from holdfast_node.rollouts.survey import document_in
 FIRST_HOMES: Final = (0, 1)
 """The `Namespace.home` values of namespaces that are older than any rollout.
 
-They date from before feature level 4, or from the start of the cluster.
+A release without homes has created them, or they date from the start of the cluster.
 """
 
 

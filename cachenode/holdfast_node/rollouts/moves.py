@@ -69,7 +69,7 @@ def _lift(
     """Returns the remaining desired values, and the marks that it has withdrawn."""
     replaced, own = around.replaced(document, group), marks.find(document, group.id)
     own = None if own is None or own.withdrawn else own
-    if own is not None and group.has_defaults:
+    if own is not None:
         run = around.bridge_run() if document.record.connection.run else 0
         if (owed_ms := Judge(group.plan, group.values, document, own, run).owed_ms()) is not None:
             own.owed_ms = owed_ms

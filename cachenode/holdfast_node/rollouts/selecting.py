@@ -59,7 +59,8 @@ class Selector:
         search.plan.CopyFrom(record.plan)
         search.plan.ClearField("devices")
         search.job_id, search.state, search.created_ms = job.id, record.phase, job.created_ms
-        search.home.CopyFrom(RolloutSearch.Home(**self._store.home._asdict()))
+        # Without `seals`, a node of 0.7.0 would judge documents as if they had no versions.
+        search.home.CopyFrom(RolloutSearch.Home(seals=True, **self._store.home._asdict()))
         search.has_schema = around.has_schema
         self.survey, self.missing = Survey(fleet_of(record, around), query, search), list[str]()
 

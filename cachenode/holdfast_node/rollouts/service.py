@@ -5,21 +5,20 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
+from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.job_keys import JOBS_NAMESPACE, PARTS
 from holdfast._shared.protocol.arguments import check_name, checked_namespace
-from holdfast.errors import HoldfastError, InvalidError, Reason, error
+from holdfast.errors import InvalidError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import cache_pb2, placement_pb2
 from holdfast.v1 import rollouts_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.cache.policy import NO_MIRROR
-from holdfast_node.devices.forwarding import is_from_older_node
 from holdfast_node.devices.store import ClusterStore
 from holdfast_node.devices.writer import DeviceWriter
-from holdfast_node.feature_levels import ROLLOUTS_LEVEL
 from holdfast_node.jobs.listing import read_jobs
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement.namespaces import NAMESPACES_MAX
@@ -29,7 +28,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.rollouts.methods import Methods
 from holdfast_node.rollouts.records import KnownGroups, Records, listed
-from holdfast_node.rollouts.steps import DeviceStep
+from holdfast_node.rollouts.steps import Allowed, DeviceStep
 
 NAMES: Final = ("Start", "Get", "List", "Change", "Survey", "Step")
 POLL_S: Final = 0.05
@@ -70,20 +69,13 @@ class RolloutsService:
         namespace = request.namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
         if method != "list":
             check_name(request.name, "name", "rollout name")
-        if context.feature_level < ROLLOUTS_LEVEL:
-            raise messages.invalid("method", "needs a finished upgrade: see `holdfast cluster upgrade`")
         if method == "start" and call.timeout_s is None:  # the usual 5 s are too short for a large fleet
             call.deadline = call.began + limits.TIMEOUT_MS_MAX / 1000
         store = self._store(namespace, call)
         await store.read(b"\xff")  # shows whether the namespace exists, and is the primary
         if method == "start":
             self._check_namespace(namespace, is_primary=not store.age_ms)
-        try:
-            return await getattr(self._methods(store), method)(request)
-        except HoldfastError as failure:
-            if not is_from_older_node(failure):
-                raise
-            return await store.routes.ask_older_node(failure.leader, request, store.step())  # it is a step
+        return await getattr(self._methods(store), method)(request)
 
     def _methods(self, store: ClusterStore) -> Methods:
         records = Records(self._store(JOBS_NAMESPACE, store.call), store.namespace, self._known_groups)
@@ -93,10 +85,13 @@ class RolloutsService:
 
     def add_steps_to(self, writer: DeviceWriter) -> None:
         """Lets the node's writer of documents apply the steps of rollouts."""
-        writer.write_of[cache_pb2.DeviceStep] = self._step_of
+        writer.write_of[cache_pb2.DeviceStep] = partial(DeviceStep, allow=self._allow)
 
-    def _step_of(self, request: cache_pb2.DeviceStep, store: ClusterStore) -> DeviceStep:
-        return DeviceStep(request, lambda *given: self._methods(store).allow(*given))
+    async def _allow(
+        self, step: cache_pb2.DeviceStep, inputs: Inputs, rules: str, checked_ms: int
+    ) -> Allowed:
+        store = cast("ClusterStore", inputs.store)
+        return await self._methods(store).allow(step, inputs, rules, checked_ms)
 
     def _home(self, namespace: str) -> int:
         if (space := self._core.namespaces.get(namespace)) is None:

@@ -71,8 +71,7 @@ class LookedUp:
         self._older_rivals: dict[int, list[Change]] = {}
 
     def change_of(self, record: Record) -> Change:
-        store, has_bridge = self.inputs.store, self.inputs.rules.keeps_versions
-        conditions = Conditions(self._rules, store.has_trials, store.has_defaults, has_bridge)
+        conditions = Conditions(self._rules, has_bridge=self.inputs.rules.keeps_versions)
         return Change(record.plan, record.job.name, record.job.id, conditions)
 
     def before_schema(self) -> None:

@@ -23,7 +23,6 @@ from holdfast.v1 import backup_pb2, cache_pb2, placement_pb2
 from holdfast.v1 import tables_pb2 as pb
 
 from holdfast_node.devices.service import DevicesService
-from holdfast_node.feature_levels import TABLES_LEVEL
 from holdfast_node.jobs.listing import read_jobs
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement.cluster import Namespace
@@ -59,8 +58,6 @@ class TablesService:
         request.namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
         if request.name or not isinstance(request, pb.TablesWaitRequest):
             check_name(request.name, "name")
-        if self._context.feature_level < TABLES_LEVEL:
-            raise messages.invalid("method", "needs a finished upgrade: see `holdfast cluster upgrade`")
 
     async def _wait(self, request: pb.TablesWaitRequest, call: Call) -> pb.TablesWaitResponse:
         await self._enter(request)

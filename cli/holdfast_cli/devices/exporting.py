@@ -19,10 +19,9 @@ from pathlib import Path
 from typing import IO, Any, Final
 
 import click
-from holdfast._admin.devices import device_of, has_current_nodes
+from holdfast._admin.devices import device_of
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.document import SECTIONS
-from holdfast._shared.documents.exporting import line_of_message
 from holdfast._shared.documents.patches import Json
 from holdfast._shared.documents.selection import selection_of
 from holdfast.client import Client
@@ -66,19 +65,22 @@ def export(
         )
     form = form or ("csv" if ending == ".csv" else "holdfast")
     count, ages_ms, has_rows, titles = 0, set(), False, set[str]()
-    line_of = partial(_table_line, titles) if form == "csv" else _LINE_OF[form]
+    as_export = form == "holdfast"  # the nodes write the lines
 
     def render(page: Any) -> list[str]:
         nonlocal count, has_rows
-        documents = page.documents[:]
-        has_rows |= any(each.HasField("row_version") for each in documents)
-        lines = getattr(page, "exported", [])[:] or [*map(line_of, documents)]
+        if as_export:
+            lines: list[str] = page.exported[:]
+        else:
+            documents = page.documents[:]
+            has_rows |= any(each.HasField("row_version") for each in documents)
+            line_of = partial(_table_line, titles) if form == "csv" else _LINE_OF[form]
+            lines = [*map(line_of, documents)]
         ages_ms.update([page.age_ms] * bool(lines))
         progress.show(count := count + len(lines))
         return lines if form == "csv" else [*map(escaped_json, lines)]
 
     async def write(client: Client) -> None:
-        as_export = form == "holdfast" and await has_current_nodes(client)
         with_fields = form not in ("csv", "ditto")
         reader = ShardReader(
             client, selection_of(**selection), render, with_fields=with_fields, as_export=as_export
@@ -100,7 +102,7 @@ def export(
         places = f"{file or 'standard output'}" + " or its rows in TMPDIR" * (form == "csv")
         raise CommandError(f"cannot write {places}: {error.strerror or error}") from None
     print_staleness(ages_ms)
-    if has_rows and form != "holdfast":
+    if has_rows:
         note(f"the format {form} has no row versions: to keep them, use --format holdfast")
     if options.is_json and file is not None:
         print_json({"devices": count})
@@ -145,8 +147,8 @@ async def _write_lines(pages: AsyncIterator[list[str]], output: IO[str]) -> None
 def _metadata(section: Section, stamp_of: Callable[[int], Json]) -> Json:
     metadata: Json = {}
     for path in patches.fields(section):
-        if stamp := section.stamps.get(patches.pointer(path)):  # nodes of earlier releases list none
-            patches.put(metadata, path, stamp_of(stamp.time_ms))
+        stamp = section.stamps[patches.pointer(path)]
+        patches.put(metadata, path, stamp_of(stamp.time_ms))
     return metadata
 
 
@@ -200,7 +202,6 @@ def _line_by(convert: Callable[[Device], Json]) -> Callable[[DeviceDocument], st
 
 
 _LINE_OF: Final[dict[str, Callable[[DeviceDocument], str]]] = {
-    "holdfast": line_of_message,
     "aws": _line_by(_shadow),
     "azure": _line_by(_twin),
     "ditto": _line_by(_thing),

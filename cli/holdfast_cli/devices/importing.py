@@ -18,12 +18,12 @@ from typing import Any, Final
 
 from holdfast._admin.clients import call_devices
 from holdfast._admin.devices import call_many_devices
-from holdfast._shared.documents import checks, patches
+from holdfast._shared.documents import patches
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.retry import is_transient
 from holdfast._shared.row_errors import RowError
 from holdfast.client import Client
-from holdfast.errors import HoldfastError, MethodNotSupportedError, PermissionDeniedError
+from holdfast.errors import HoldfastError, PermissionDeniedError
 from holdfast.types import Outcome
 from holdfast.v1 import devices_pb2 as pb
 
@@ -265,14 +265,8 @@ class Import:
         """
         for name in sorted(outer_names):
             request = pb.DevicesImportRequest(device=name, dry_run=True)
-            try:
-                with patient(client, self._options):
-                    await call_devices(client, request)
-            except HoldfastError as exc:
-                # The error comes from a node of an earlier release, or from a node in a cluster that has one.
-                if isinstance(exc, MethodNotSupportedError) or exc.field == "document":
-                    raise checks.unfinished_upgrade("device import") from None
-                raise
+            with patient(client, self._options):
+                await call_devices(client, request)
 
     async def _store(self, client: Client, requests: _Requests) -> list[Any]:
         if self._merge:

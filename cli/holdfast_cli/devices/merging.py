@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from holdfast._admin.devices import call_many_devices, has_current_nodes
+from holdfast._admin.devices import call_many_devices
 from holdfast._shared.documents import patches, rows
 from holdfast.client import Client
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason, error
@@ -51,7 +51,7 @@ async def merge(
 ) -> list[Outcome]:
     """Merges each device, and tries again if another writer changes it between the read and the write."""
     outcomes: list[Outcome] = [""] * len(requests)
-    left, stores_versions = list(range(len(requests))), await has_current_nodes(client)
+    left = list(range(len(requests)))
     for _ in range(ATTEMPTS):
         writes, trials = {}, set()
         for at, stored in zip(left, await read(client, [requests[at] for at in left]), strict=True):
@@ -59,7 +59,7 @@ async def merge(
                 outcomes[at] = stored
             elif is_superseded(requests[at], stored):
                 outcomes[at] = "kept"
-            elif (write := _write_of(requests[at], stored, dry_run, stores_versions)) is None:
+            elif (write := _write_of(requests[at], stored, dry_run)) is None:
                 outcomes[at] = "unchanged"
             elif dry_run and type(write) is pb.DevicesUpdateRequest:
                 writes[at] = _trial_of(write, requests[at], stored)
@@ -88,9 +88,7 @@ def _trial_of(
     return trial
 
 
-def _write_of(
-    request: pb.DevicesImportRequest, stored: pb.DevicesGetResponse, dry_run: bool, stores_versions: bool
-) -> Any:
+def _write_of(request: pb.DevicesImportRequest, stored: pb.DevicesGetResponse, dry_run: bool) -> Any:
     """Returns the request that merges a device into what is stored, or None if nothing would change."""
     before = effects.sections_of(stored.document)
     after = effects.merged(before, effects.sections_of(request.document))
@@ -103,7 +101,7 @@ def _write_of(
         return new
     texts: dict[str, Any] = effects.changes(before, after)
     given, row = request.document, None
-    if given.HasField("row_version") and stores_versions:
+    if given.HasField("row_version"):
         is_known = (
             stored.document.HasField("row_version") and stored.document.row_version == given.row_version
         )

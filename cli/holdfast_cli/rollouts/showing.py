@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 _DEVICE_COLUMNS: Columns[RolloutDevice] = {
     "DEVICE": ("device", patches.printable),
     "VERDICT": "verdict",
-    # Nodes up to 0.4.0 give no reason for an unknown device.
+    # A device that only waits for its turn has no detail.
     "WHY": lambda each: patches.printable(each.detail or (each.outcome if each.verdict == UNKNOWN else "")),
 }
 

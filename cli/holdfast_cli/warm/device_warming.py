@@ -62,8 +62,8 @@ class DeviceWarming(Warming):
     async def _store_all(self, client: Client, rows: list[Row]) -> bool:
         """A run that resumes must meet the superseded rows again."""
         superseded = await self._send(client, [*map(device_rows.request_of, rows)])
-        for request, version in superseded:  # an older node does not say how much newer it is
-            self._superseded[request.device] = version or request.row.version + 1
+        for request, version in superseded:
+            self._superseded[request.device] = version
         return not superseded
 
     async def _store_again(

@@ -134,7 +134,7 @@ def home_and_time(client: Client, namespace_home: int, key: bytes) -> tuple[Home
         return Home(0), cast("Any", session).now_ms
     shard = session.map.locate(client.namespace, key)
     now_ms = int(session._group_clocks.stamp_at(shard.group if shard else 0, elapsed_ms()))
-    return home_of(client.namespace, namespace_home, session.token.incarnation, True), now_ms
+    return home_of(client.namespace, namespace_home, session.token.incarnation), now_ms
 
 
 def client_of(

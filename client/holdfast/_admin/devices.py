@@ -5,27 +5,17 @@ from __future__ import annotations
 from collections.abc import Awaitable, Sequence
 from typing import Any
 
-from holdfast._session.session import Session
 from holdfast.client import Client
 from holdfast.devices._listing import Listing
-from holdfast.devices._remote import ANSWERS_LEVEL
 from holdfast.devices._results import device_of
 from holdfast.keys import KeyRange
 
-__all__ = ["Listing", "call_many_devices", "device_of", "has_current_nodes", "listable_ranges"]
+__all__ = ["Listing", "call_many_devices", "device_of", "listable_ranges"]
 
 
 def call_many_devices(client: Client, requests: Sequence[Any]) -> Awaitable[list[Any]]:
     """Sends writes of devices, or else gets, to all their shards at once. Returns each response or error."""
     return client.devices._service.call_many(client.namespace, requests, client.timeout_s)
-
-
-async def has_current_nodes(client: Client) -> bool:
-    """Returns whether every node knows what feature level 8 adds to Devices.Find and Rollouts.Survey."""
-    if not isinstance(session := client._backend, Session):
-        return True
-    await session.wait_for_cluster(client.timeout_s)
-    return session.feature_level >= ANSWERS_LEVEL
 
 
 async def listable_ranges(client: Client, prefix: str) -> list[KeyRange]:

@@ -352,11 +352,6 @@ class Session:
             if not stream.ready:
                 stream.backlog.append(call)
                 return
-        if type(call) is DeviceCall and not call.fits(
-            takes_devices=stream.takes_devices, writes_devices=stream.writes_devices
-        ):
-            call.leave_stream()
-            return
         has_turns = call.level == WRITE and (
             call.is_forwarded or self._forwarded.turns or type(call) is DeviceCall
         )

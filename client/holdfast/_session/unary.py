@@ -69,7 +69,6 @@ async def call(
     once: bool = False,
     follows: bool = False,
     waits_s: float = 0.0,
-    doubt_began: float = 0.0,
 ) -> bytes:
     """Makes a unary call to any node, with retries, and returns the response or raises HoldfastError.
 
@@ -77,8 +76,7 @@ async def call(
 
     For a write that nodes deduplicate, pass `repeated`. It receives the milliseconds since an attempt with an
     unknown outcome began, and returns the request to send next. For any other write, set `once`: the call
-    then waits until the deadline, and is retried only after a refusal. `doubt_began` is the loop time of an
-    earlier attempt with an unknown outcome, if there was one.
+    then waits until the deadline, and is retried only after a refusal.
 
     If `follows` is set, the call continues in a cluster that replaces the session's, unless an attempt is in
     doubt or the call is bound to the old cluster.
@@ -87,6 +85,7 @@ async def call(
     clock = asyncio.get_running_loop().time
     tracer, is_write = session.tracer, once or repeated is not None
     deadline, lacking = clock() + timeout_s, set[str]()
+    doubt_began = 0.0  # when the first attempt with an unknown outcome began
     await session.wait_for_cluster(timeout_s)
     origin, binding = session.origin, session.binding or CURRENT_BINDING.get() or Binding()
 

@@ -23,7 +23,7 @@ from holdfast._shared.documents.walk import visit_all
 from holdfast._shared.protocol.argument_types import flag, invalid, text, wrong_type
 from holdfast._shared.protocol.arguments import checked_bound, checked_level, checked_revision
 from holdfast.devices._fleet_watch import FleetWatch, Responses, nodes_part
-from holdfast.devices._listing import Listing, list_request, log_scan, pages_of, warn_of_patterns
+from holdfast.devices._listing import Listing, log_scan, pages_of, warn_of_patterns
 from holdfast.devices._results import (
     Changes,
     Counts,
@@ -38,7 +38,7 @@ from holdfast.devices._results import (
     device_of,
     updated_of,
 )
-from holdfast.errors import ClientUnusableError, MethodNotSupportedError
+from holdfast.errors import ClientUnusableError
 from holdfast.keys import KeyRange
 from holdfast.types import Level
 from holdfast.v1 import devices_pb2 as pb
@@ -153,8 +153,7 @@ class Devices:
             if_version: Update only if the document has this version. Pass 0 if the document must not exist.
             row_version: Declares that `desired` is this version of a database row. It replaces the device's
                 own values, and `labels`, if given, replace all labels, unless the document has a newer row
-                version. For a deleted row, pass `{}` and no labels. Requires feature level 7, and 8 with
-                `labels`.
+                version. For a deleted row, pass `{}` and no labels.
             live: With `row_version`: the row exists although it has neither settings nor labels, so the
                 device gets the defaults of its groups.
             timeout_s: Overrides the client's timeout.
@@ -196,7 +195,7 @@ class Devices:
     ) -> Updated:
         """Removes a device's own values, so that each field has its group's default, or disappears.
 
-        It also ends an unset, which keeps a default away. Requires feature level 8.
+        It also ends an unset, which keeps a default away.
 
         Args:
             device: The device's name.
@@ -423,13 +422,7 @@ class Devices:
         ranges = await self._service.listable_ranges(
             self._client.namespace, prefix, self._client._timeout(timeout_s)
         )
-        try:
-            await visit_all(ranges, count_in)
-        except MethodNotSupportedError:
-            if paths or chosen.where:
-                raise
-            pages = pages_of(ask, list_request(chosen))
-            tally.total = sum([len(page.documents) async for page in pages])
+        await visit_all(ranges, count_in)
         log_scan(tally)
         if not tally.total:
             warn_of_patterns(chosen)
@@ -466,7 +459,7 @@ class Devices:
             # A delayed attempt must not delete a newer document with the same name.
             request.created_ms = document.created_ms
         elif if_revision is None and if_version is None:
-            request.uncached, request.created_ms = True, 1  # with this time, an older node deletes nothing
+            request.uncached, request.created_ms = True, 1  # any time marks it as safe to retry
         else:
             return False
         await self._call(request, max(0.01, began + limit_s - system.monotonic()))

@@ -54,9 +54,8 @@ class FakeDevices:
     It implements `_client.Service` and `store.Store`.
     """
 
-    has_queues = has_connections = has_trials = has_tombstones = has_rows = may_read_all = True
-    has_answers = has_defaults = True
-    searches_at_shards = judges_at_shards = found_tombstone = is_hashed = False
+    may_read_all = True
+    searches_at_shards = found_tombstone = is_hashed = False
     elapsed_ms = age_ms = 0
     home = Home(0)
 
@@ -152,7 +151,7 @@ class FakeDevices:
         return result
 
     async def write(self, request: Any) -> Any:
-        return await carry_out(methods.WRITE_OF[type(request)](request, self), self)
+        return await carry_out(methods.WRITE_OF[type(request)](request), self)
 
     async def copy_version(self, device: str, version: int) -> None:
         await save_version(self, device, version)

@@ -25,7 +25,7 @@ Ask = Callable[[Any], Awaitable[Any]]
 
 
 async def pages_of(ask: Ask, request: Any, binding: Binding | None = None) -> AsyncIterator[Any]:
-    """Yields the pages of a List, Find or Count, all from one cluster."""
+    """Yields the pages of a Find or Count, all from one cluster."""
     binding = binding or Binding()
     while True:
         with binding.applied():
@@ -34,12 +34,6 @@ async def pages_of(ask: Ask, request: Any, binding: Binding | None = None) -> As
         if not page.next:
             return
         request.page = page.next
-
-
-def list_request(chosen: pb.DeviceSelection) -> pb.DevicesListRequest:
-    """Builds a List request for a selection without `where`. Older nodes have neither Find nor Count."""
-    fields: Any = {field.name: value for field, value in chosen.ListFields()}
-    return pb.DevicesListRequest(**fields, limit=listing.PAGE_MAX)
 
 
 def warn_of_patterns(chosen: pb.DeviceSelection) -> None:
@@ -61,23 +55,22 @@ class Listing:
     def __init__(
         self, ask: Ask, chosen: pb.DeviceSelection, *, with_fields: bool, as_export: bool = False
     ) -> None:
-        """Set `as_export` only from feature level 8, like the end of a range."""
         self._ask, self._chosen, self._with_fields, self._as_export = ask, chosen, with_fields, as_export
         self._tally, self._has_found, self._binding = Tally(), False, Binding()
 
     async def pages(self, places: KeyRange = EVERYWHERE) -> AsyncIterator[Any]:
-        request: Any
-        if self._chosen.where or places.end or self._as_export:
-            request = pb.DevicesFindRequest(
-                selection=self._chosen, until=places.end, limit=listing.PAGE_MAX, as_export=self._as_export
-            )
-        else:
-            request = list_request(self._chosen)
-        request.page, request.with_fields = places.start, self._with_fields
+        request = pb.DevicesFindRequest(
+            selection=self._chosen,
+            page=places.start,
+            until=places.end,
+            limit=listing.PAGE_MAX,
+            with_fields=self._with_fields,
+            as_export=self._as_export,
+        )
         async for page in pages_of(self._ask, request, self._binding):
-            self._tally.add_doubts(getattr(page, "doubts", ()))
+            self._tally.add_doubts(page.doubts)
             self._tally.add_scan(page.scan)
-            self._has_found |= bool(page.documents or getattr(page, "exported", ()))
+            self._has_found |= bool(page.documents or page.exported)
             yield page
 
     def finish(self, on_doubt: Callable[[Doubt], object] | None) -> None:

@@ -1,8 +1,8 @@
 """Sends device calls to a cluster.
 
 The calls for one device travel as operations on the session's streams. The others go to
-`holdfast.v1.Devices`. So do the calls for one device if the node is older, or if the caller, such as a
-device, may not see the shard map. They try the leader of the device's shard first, to avoid forwarding.
+`holdfast.v1.Devices`. So do the calls for one device if the caller, such as a device, may not see the shard
+map. They try the leader of the device's shard first, to avoid forwarding.
 
 Every response is recorded in what the session has seen, through its token or else as a claim.
 """
@@ -24,11 +24,10 @@ from holdfast._bulk.many import run_all
 from holdfast._session import unary
 from holdfast._session.call import LINEARIZABLE, WRITE
 from holdfast._session.claims import Span
-from holdfast._session.device_call import DeviceCall, OlderNodeError
+from holdfast._session.device_call import DeviceCall
 from holdfast._session.seen import span_of
 from holdfast._session.session import Session
 from holdfast._shared import retry, system
-from holdfast._shared.documents.checks import new_field, unfinished_upgrade
 from holdfast._shared.documents.methods import WRITES
 from holdfast._shared.documents.walk import shard_ranges
 from holdfast._shared.network.transport_error import TransportError
@@ -36,9 +35,8 @@ from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.varints import varint
 from holdfast.devices._many import one_by_one
-from holdfast.errors import ConditionFailedError, HoldfastError, InvalidError, Reason, SomeFailedError, error
+from holdfast.errors import ConditionFailedError, HoldfastError, Reason, SomeFailedError, error
 from holdfast.keys import KeyRange
-from holdfast.types import Outcome
 from holdfast.units import EVERYWHERE
 from holdfast.v1 import devices_pb2 as pb
 
@@ -47,8 +45,6 @@ log = logging.getLogger("holdfast.devices")
 MAP_SHARE: Final = 0.002
 SAME_FAILURES_MAX: Final = 2
 """How often a refused watch is tried. A second try may have a new API token or another node."""
-ANSWERS_LEVEL: Final = 8
-"""The feature level from which a session recognises the retry of a device's write."""
 _FIELDS: Final[dict[type, str]] = {
     pb.DevicesGetRequest: "get_device",
     pb.DevicesUpdateRequest: "update_device",
@@ -110,28 +106,18 @@ class RemoteDevices:
             shard = self._session.map.locate(request.namespace, getattr(request, "device", "").encode())
         return (shard.leader or shard.replicas[0].node) if shard else 0
 
-    async def _check_level(self, field: str, timeout_s: float) -> None:
-        """Raises unless the cluster supports `field`, which an older node would silently ignore."""
-        await self._session.wait_for_cluster(timeout_s)
-        if not self._session.has_queues:  # these fields have the same feature level as change queues
-            raise unfinished_upgrade(field)
-
     async def counts_once(self, request: Any, timeout_s: float) -> bool:
         session = self._session
         if not session.has_connected:
             session.check_usable()
             await session.wait_for_cluster(timeout_s)
-        return self._is_recorded() and not self._is_hidden(request)
+        return not self._is_hidden(request)
 
     async def listable_ranges(self, namespace: str, prefix: str, timeout_s: float) -> list[KeyRange]:
         session = self._session
         session.check_usable()
         await session.wait_for_cluster(timeout_s)
-        knows_until = session.feature_level >= ANSWERS_LEVEL
-        return shard_ranges(session.map, namespace, prefix) if knows_until else [EVERYWHERE]
-
-    def _is_recorded(self) -> bool:
-        return self._session.feature_level >= ANSWERS_LEVEL
+        return shard_ranges(session.map, namespace, prefix)
 
     def _is_hidden(self, request: Any) -> bool:
         """Returns whether the caller may not see the device's shard, and so cannot route to it."""
@@ -151,7 +137,7 @@ class RemoteDevices:
     async def call_many(self, namespace: str, requests: Sequence[Any], timeout_s: float) -> list[Any]:
         session = self._session
         await session.wait_for_cluster(timeout_s)
-        if not (requests and self._is_recorded() and session.map.at(namespace, b"")):
+        if not (requests and session.map.at(namespace, b"")):
             return await one_by_one(self.call, namespace, requests, timeout_s)
         operations = [(request.device.encode(), _kind_of(request)) for request in requests]
         level, result_of = _level_of(requests[0]), itemgetter(0)
@@ -182,34 +168,11 @@ class RemoteDevices:
         namespace, device = request.namespace, request.device.encode()
         if self._is_hidden(request):
             return await self._call_unary(request, timeout_s)
-        if type(request) is not pb.DevicesGetRequest and not self._is_recorded():
-            _add_request_id(request)
         kind, level = _kind_of(request), _level_of(request)
-        try:
-            result, _ = await session.submit(
-                namespace, device, device, kind, level, timeout_s, make=DeviceCall
-            )
-        except OlderNodeError as older:
-            doubt_began = older.doubt_began
-        except InvalidError:
-            if getattr(request, "reset_paths", None) and session.feature_level < ANSWERS_LEVEL:
-                raise unfinished_upgrade("reset", 8) from None  # an older node only names an unknown field
-            raise
-        else:
-            return getattr(result, _FIELDS[type(request)])
-        return await self._call_older_node(request, _left_s(deadline), doubt_began)
+        result, _ = await session.submit(namespace, device, device, kind, level, timeout_s, make=DeviceCall)
+        return getattr(result, _FIELDS[type(request)])
 
-    async def _call_older_node(self, request: Any, timeout_s: float, doubt_began: float) -> Any:
-        if isinstance(request, pb.DevicesUpdateRequest) and request.HasField("row"):
-            raise unfinished_upgrade("row", 7)  # the node would only say that `desired` is missing
-        try:
-            return await self._call_unary(request, timeout_s, doubt_began)
-        except HoldfastError as failure:
-            if doubt_began:
-                raise failure.under(Outcome.UNKNOWN) from None
-            raise
-
-    async def _call_unary(self, request: Any, timeout_s: float, doubt_began: float = 0.0) -> Any:
+    async def _call_unary(self, request: Any, timeout_s: float) -> Any:
         _add_request_id(request)
         if hasattr(request, "with_token"):
             request = copy.deepcopy(request)  # its caller may send it again, on a stream
@@ -217,7 +180,7 @@ class RemoteDevices:
         if isinstance(request, pb.DevicesGetRequest):
             return await self._get(request, timeout_s)
         try:
-            response = await self._send(request, timeout_s, doubt_began)
+            response = await self._send(request, timeout_s)
         except ConditionFailedError:
             self._add_to_seen(request, None)
             raise
@@ -260,12 +223,8 @@ class RemoteDevices:
         span = span_of(request.namespace, shard.range if shard else EVERYWHERE)
         self._session.seen.add_encoded(getattr(response, "token", b""), span)
 
-    async def _send(self, request: Any, timeout_s: float, doubt_began: float = 0.0) -> Any:
-        rpc, is_sync = rpc_of(request), isinstance(request, pb.DevicesSyncRequest)
-        if not self._session.has_queues and not is_sync and (field := new_field(request)):
-            deadline = system.monotonic() + timeout_s
-            await self._check_level(field, timeout_s)
-            timeout_s = _left_s(deadline)
+    async def _send(self, request: Any, timeout_s: float) -> Any:
+        rpc = rpc_of(request)
 
         def repeated(waited_ms: int) -> bytes:
             if hasattr(request, "waited_ms"):
@@ -282,7 +241,6 @@ class RemoteDevices:
             repeated=repeated if rpc.name in WRITES else None,
             once=once,
             follows=not once,
-            doubt_began=doubt_began,
         )
         return rpc.response.FromString(data)
 

@@ -185,7 +185,7 @@ class Updated(int):
         version: The document's version after the update.
         created: Whether the update created the document.
         changed: For each section that changed, a patch of the changed and deleted fields. It is None if the
-            response to the first attempt was lost or the node runs an earlier release.
+            response to the first attempt was lost.
         resent: The desired fields that kept their value but will be sent to the device again.
         superseded: Whether the document kept its settings because it has a newer `row_version` than the
             update.

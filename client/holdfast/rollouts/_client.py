@@ -20,9 +20,9 @@ from holdfast._shared.documents.selection import selection_of, texts_of
 from holdfast._shared.protocol.argument_types import flag, invalid, real, text
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import is_transient
-from holdfast._shared.rollouts import BAD, GOOD, UNKNOWN, Outcome, verdict_of
+from holdfast._shared.rollouts import Outcome
 from holdfast._shared.text import seconds_text
-from holdfast.errors import HoldfastError, MethodNotSupportedError, Reason, error
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.rollouts._results import Rollout, RolloutDevice, rollout_of
 from holdfast.v1 import rollouts_pb2 as pb
 
@@ -196,22 +196,14 @@ class Rollouts:
         """
         wanted, place = texts_of(outcomes, "outcomes") or list(Outcome), b""
         binding = Binding()
-        with binding.applied():
-            state = (await self.get(name, timeout_s=timeout_s)).state
-        requested = [each for each in wanted if each not in (GOOD, BAD, UNKNOWN)]
-        if requested != wanted:  # nodes up to 0.4.0 know only outcomes
-            requested += [
-                each for each in Outcome if verdict_of(each, state) in wanted or each is Outcome.KEPT
-            ]
         while True:
-            request = pb.RolloutsSurveyRequest(name=text(name, "name"), outcomes=requested, page=place)
+            request = pb.RolloutsSurveyRequest(name=text(name, "name"), outcomes=wanted, page=place)
             with binding.applied():
                 page = await self._call(request, timeout_s)
             for each in page.devices:
                 device = RolloutDevice(each.device, each.outcome, each.detail)
-                device.verdict = each.verdict or verdict_of(each.outcome, state)
-                if device.outcome in wanted or device.verdict in wanted:
-                    yield device
+                device.verdict = each.verdict
+                yield device
             if not (place := page.next):
                 return
 
@@ -230,19 +222,15 @@ class Rollouts:
         rpc, data = rpc_of(request), request.SerializeToString()
         is_start = isinstance(request, pb.RolloutsStartRequest)
         limit_s = client._timeout(timeout_s)
-        try:
-            answer = await unary.call(
-                client._backend,
-                rpc.path,
-                data,
-                limit_s,
-                repeated=(lambda _: data) if is_start else None,
-                once=isinstance(request, pb.RolloutsChangeRequest),
-                waits_s=limit_s if is_start else 0,
-            )
-        except MethodNotSupportedError:
-            advice = "`holdfast cluster upgrade` lists the remaining steps"
-            raise invalid("cluster", f"has no rollouts before its upgrade is finished: {advice}") from None
+        answer = await unary.call(
+            client._backend,
+            rpc.path,
+            data,
+            limit_s,
+            repeated=(lambda _: data) if is_start else None,
+            once=isinstance(request, pb.RolloutsChangeRequest),
+            waits_s=limit_s if is_start else 0,
+        )
         return rpc.response.FromString(answer)
 
 

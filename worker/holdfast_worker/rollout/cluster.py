@@ -6,7 +6,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
 from holdfast._admin.clients import admin_of
-from holdfast._admin.devices import has_current_nodes, listable_ranges
+from holdfast._admin.devices import listable_ranges
 from holdfast._admin.methods import Admin
 from holdfast.keys import KeyRange
 
@@ -18,9 +18,6 @@ class Cluster(Protocol):
     """Tests have one in memory."""
 
     admin: Admin
-
-    async def has_current_nodes(self) -> bool:
-        """Returns whether every node knows all fields of RolloutsSurveyRequest."""
 
     async def ranges_of(self, prefix: str) -> list[KeyRange]:
         """Divides all places into ranges that can be searched at the same time."""
@@ -34,9 +31,6 @@ class ConnectedCluster:
 
     def __init__(self, run: Run) -> None:
         self._run, self.admin = run, admin_of(run.client)
-
-    async def has_current_nodes(self) -> bool:
-        return await has_current_nodes(self._run.client)
 
     async def ranges_of(self, prefix: str) -> list[KeyRange]:
         return await listable_ranges(self._run.client, prefix)

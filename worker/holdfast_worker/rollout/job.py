@@ -111,12 +111,11 @@ class Rollout:
         if goal is Goal.UNDO:
             await self._end("undone", _UNDO)
         elif goal is Goal.ABORT or state.reason:
-            await self._end("aborted", {**_WITHDRAW, **await self._suspects()})
+            await self._end("aborted", {**_WITHDRAW, **self._suspects()})
 
-    async def _suspects(self) -> Actions:
+    def _suspects(self) -> Actions:
         """A default must not return to a bad device once somebody has overridden it."""
-        has_defaults = self._plan.standing and await self._cluster.has_current_nodes()
-        return {Outcome.FAILED: Action.WITHDRAW} if has_defaults else {}
+        return {Outcome.FAILED: Action.WITHDRAW} if self._plan.standing else {}
 
     async def _spread(self) -> None:
         """Runs the stages, until the last one has passed or too many devices have failed.
@@ -143,7 +142,7 @@ class Rollout:
         state = self._state
         will_stand = state.will_stand(self._plan, self._settings)
         actions = _RELEASE_LEAVERS if will_stand else {}
-        if state.limit < self._settings.total and await self._cluster.has_current_nodes():
+        if state.limit < self._settings.total:
             # A group must get its defaults in the end, but others try them only once this stage is judged.
             actions = {**_KEEP_STAGE, **({Vacancy.SPENT: Action.REFILL} if state.problem else {})}
         tally = await self._count(rest_factor, actions, only_marked=True)
@@ -206,13 +205,12 @@ class Rollout:
 
         A step adds the devices that it has written to the pending ones. Any other result needs a count.
         """
-        names, outcomes = [*news.movers][: self._batch_size], Counter[str]()
+        names = [*news.movers][: self._batch_size]
         for name in names:
             del news.movers[name]
-        if await self._cluster.has_current_nodes():
-            page = await self._survey(_FOLLOW_GROUP, len(names), EVERYWHERE, devices=names)
-            await self._prepare_to_serve(page.devices)
-            outcomes = await self._act(_FOLLOW_GROUP, page.devices)
+        page = await self._survey(_FOLLOW_GROUP, len(names), EVERYWHERE, devices=names)
+        await self._prepare_to_serve(page.devices)
+        outcomes = await self._act(_FOLLOW_GROUP, page.devices)
         news.must_count |= outcomes[Outcome.PENDING] != len(names)
 
     async def _give(self, capacity: int) -> None:
@@ -257,11 +255,9 @@ class Rollout:
 
     async def _count(self, rest_factor: int, actions: Actions, *, only_marked: bool = False) -> Tally:
         """Counts the devices by outcome, and applies `actions` to those with a matching outcome."""
-        is_current = await self._cluster.has_current_nodes()
-        is_whole = not (only_marked and is_current)
         state, freed = self._state, self._state.freed
-        totals = await self._visit(actions, only_marked=not is_whole)
-        unmarked = totals.unmarked if is_whole else None
+        totals = await self._visit(actions, only_marked=only_marked)
+        unmarked = None if only_marked else totals.unmarked
         if not self._plan.standing:
             totals.counts[DELETED] = state.deleted(totals.counts, unmarked)
         elif Vacancy.VACANT in actions:  # at other times, a device takes a new place whenever it joins
@@ -269,9 +265,8 @@ class Rollout:
         state.complete(totals.counts, unmarked, self._settings)
         state.counts = {str(outcome): count for outcome, count in totals.counts.items() if count > 0}
         state.kept_bad = totals.kept_bad
-        self._pace.rest_after(totals.busy_s, rest_factor, is_whole=is_whole)
-        due_ms = totals.due_ms if is_current else totals.began_ms  # older nodes do not say when that is
-        return Tally(totals.counts, totals.began_ms, totals.ended_ms, due_ms)
+        self._pace.rest_after(totals.busy_s, rest_factor, is_whole=not only_marked)
+        return Tally(totals.counts, totals.began_ms, totals.ended_ms, totals.due_ms)
 
     async def _visit(self, actions: Actions, *, only_marked: bool) -> Totals:
         """Makes the pass of a count, and serves the movers of a group between its pages."""

@@ -132,7 +132,6 @@ class NodeStream(Link):
         self._listener = listener
         self.feature_level = 0
         self.takes_traces = False
-        self.takes_devices = self.writes_devices = False
         self.forwards = False
         self.is_awaited = True  # it may be ready soon, so calls are not sent to other nodes yet
         self.is_foreign = False  # it leads to another cluster than its session's
@@ -312,7 +311,6 @@ class NodeStream(Link):
         self.forwards = welcome.forwards
         self.feature_level = welcome.feature_level
         self.takes_traces = welcome.takes_traces
-        self.takes_devices, self.writes_devices = welcome.takes_devices, welcome.writes_devices
         self._listener.on_welcome(self, welcome)
         trust_connection_of(self._rpc)
 

@@ -12,7 +12,7 @@ from holdfast._shared.documents import (
 )
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast.errors import HoldfastError, Reason, error
+from holdfast.errors import Reason, error
 from holdfast.v1 import devices_pb2 as pb
 
 _BYTES_MAX: Final = {
@@ -21,7 +21,6 @@ _BYTES_MAX: Final = {
     "since": 64,
     "request_id": 64,
 } | dict.fromkeys(SECTIONS, patches.BYTES_MAX)
-_NEW_FIELDS: Final = ("if_version", "resend", "replace_paths", "with_documents")
 
 
 @lru_cache
@@ -65,12 +64,3 @@ def check_version(document: Document, request: Any) -> None:
         has = f"has version {actual}, not" if actual else "has no document, so no version"
         message = f"{document.device!r} {has} {request.if_version}: read it again"
         raise error(Reason.CONDITION_FAILED, message, field="if_version", revision=actual)
-
-
-def new_field(request: Any) -> str:
-    """Returns the name of a field in the request that needs feature level 4, or "" if there is none."""
-    return next((field.name for field, _ in request.ListFields() if field.name in _NEW_FIELDS), "")
-
-
-def unfinished_upgrade(field: str, level: int = 4) -> HoldfastError:
-    return invalid(field, f"needs feature level {level}: `holdfast cluster upgrade` shows how to get there")

@@ -9,8 +9,6 @@ from __future__ import annotations
 import struct
 from typing import Any, Final
 
-from holdfast._shared.protocol.argument_types import invalid
-from holdfast.errors import HoldfastError
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
@@ -28,12 +26,6 @@ def run_in(value: bytes, home: int) -> int:
     `value` is the value of `BRIDGE_KEY`.
     """
     return RUN.unpack_from(value)[0] ^ home if len(value) >= RUN.size else 0
-
-
-def unfinished_upgrade(field: str) -> HoldfastError:
-    return invalid(
-        field, "connections need feature level 5: `holdfast cluster upgrade` shows how to get there"
-    )
 
 
 def fields_of(record: DeviceRecord, run: int) -> dict[str, Any]:

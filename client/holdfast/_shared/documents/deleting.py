@@ -3,16 +3,9 @@
 from __future__ import annotations
 
 from holdfast._shared.documents import ownership
-from holdfast._shared.documents.checks import (
-    check_revision,
-    check_version,
-    expected_revision,
-    new_field,
-    unfinished_upgrade,
-)
+from holdfast._shared.documents.checks import check_revision, check_version, expected_revision
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.inputs import Inputs
-from holdfast._shared.documents.store import Store
 from holdfast._shared.documents.writing import Attempt, Draft, Effect, Write
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.v1 import devices_pb2 as pb
@@ -23,16 +16,14 @@ class Delete(Write):
 
     counts_once = True
 
-    def __init__(self, request: pb.DevicesDeleteRequest, store: Store) -> None:
-        if not store.home.seals and (field := new_field(request)):
-            raise unfinished_upgrade(field)
+    def __init__(self, request: pb.DevicesDeleteRequest) -> None:
         self.request = request
         self._is_conditional = request.HasField("if_revision") or request.HasField("if_version")
         if request.uncached and self._is_conditional:
             raise invalid("uncached", "cannot be given together with if_revision or if_version")
 
     def apply(self, document: Document, attempt: Attempt) -> Effect:
-        request, has_tombstones = self.request, attempt.inputs.store.has_tombstones
+        request = self.request
         self._response = pb.DevicesDeleteResponse(deleted=bool(attempt.recorded) and not request.uncached)
         if attempt.recorded is not None:
             self._response = attempt.answer or self._response
@@ -42,7 +33,7 @@ class Delete(Write):
             if request.uncached or not document.key_revision:  # its row may be on the way
                 return Effect.NONE
         if request.uncached:
-            return self._delete_uncached(document, attempt.inputs) if has_tombstones else Effect.NONE
+            return self._delete_uncached(document, attempt.inputs)
         if not document.key_revision:  # a device that is not cached may have settings and a row
             return self._delete_missing(attempt)
         if request.created_ms not in (0, document.record.created_ms):
@@ -53,15 +44,14 @@ class Delete(Write):
         return self._remove(document, attempt.inputs)
 
     def _delete_missing(self, attempt: Attempt) -> Effect:
-        store = attempt.inputs.store
         if self.request.created_ms:
             return Effect.NONE
         if self._is_conditional:  # another attempt may arrive when a new document meets the condition
-            return Effect.RECORD if attempt.in_session and store.has_answers else Effect.NONE
-        return Effect.REMOVE if store.has_tombstones else Effect.NONE
+            return Effect.RECORD if attempt.in_session else Effect.NONE
+        return Effect.REMOVE
 
     def _remove(self, document: Document, inputs: Inputs) -> Effect:
-        if document.key_revision and document.version:
+        if document.key_revision:
             inputs.save_version(self, document.device, document.version)
         return Effect.REMOVE
 

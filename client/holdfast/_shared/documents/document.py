@@ -71,7 +71,7 @@ class Document(StoredDocument):
 
     Attributes:
         key_revision: The revision of its key, or 0 if the document does not exist yet. Set it after a write.
-        version: The version, including changes made to this object. It is 0 below feature level 4.
+        version: The version, including changes made to this object.
         must_be_stored: Whether it has changed in a way that raises neither a revision nor the version.
         has_leapt: Whether its version was derived from its age. If so, each read gives a higher version until
             the document is written.
@@ -107,20 +107,16 @@ class Document(StoredDocument):
     def _adopt(self, home: Home) -> None:
         """Sets up the version and flags of a document whose seal does not show it was written at this key.
 
-        Such a document is new, is a copy, or dates from before feature level 4.
+        Such a document is new, is a copy, or was stored by a release without seals.
         """
         record = self.record
         if not self.key_revision:
-            if home.seals:
-                self._count_change()
+            self._count_change()
             if home.is_stored:
                 record.intents.is_complete = True
             record.stays_plain = home.is_plain
             return
         self._is_copy = bool(record.version) or not home.is_old
-        if not home.seals:
-            self.version = record.unsealed_until = 0
-            return
         for name in SECTIONS:
             stored = getattr(record, name)
             self._is_copy |= max((0, *stored.revisions, *stored.trail[:1])) >= self.key_revision
@@ -130,7 +126,7 @@ class Document(StoredDocument):
         self.version = max(1, record.version)
         if not home.is_mirror:
             # The device may have seen any version of another copy, so only the time can be trusted. That
-            # also holds for bytes from before feature level 4, which may have been put back.
+            # also holds for bytes without a seal, which may have been put back.
             unused = _version_at(self.now_ms - record.created_ms, record.first_version)
             self.version = min(unused if unused > self.version else self.version + LEAP, VERSION_MAX)
             self.has_leapt = True
@@ -146,7 +142,7 @@ class Document(StoredDocument):
 
         `is_hidden` marks a change that the device cannot see.
         """
-        if not self._has_changed and (self.version or (self._home is not None and self._home.seals)):
+        if not self._has_changed and (self.version or self._home is not None):
             if self.version == VERSION_MAX:
                 message = (
                     f"device {self.device!r} has reached the highest version, {VERSION_MAX}: delete its"
@@ -192,13 +188,13 @@ class Document(StoredDocument):
                 record.ClearField("row_revision")
 
     def encoded(self) -> bytes:
-        """Serializes the document. If it has a version, write the result with `ends_with_revision`."""
+        """Serializes the document. If it has a home, write the result with `ends_with_revision`."""
         record = self.record
         record.version, record.seal, receipts = self.version, 0, record.receipts
         while receipts and (len(receipts) > RECEIPTS_MAX or receipts[0].time_ms < self._age_ms - RECEIPT_MS):
             del receipts[0]
         data = record.SerializeToString()
-        seal = self._home.seal(self.device, 0) if self.version and self._home else b""
+        seal = self._home.seal(self.device, 0) if self._home else b""
         if (
             record.stays_plain
             and seal

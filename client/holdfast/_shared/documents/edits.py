@@ -20,11 +20,8 @@ TIMES_MAX: Final = 10 * patches.FIELDS_MAX
 class Edit:
     """The patches of an update, by section, together with the request's options."""
 
-    def __init__(
-        self, given: dict[str, Json], request: pb.DevicesUpdateRequest, *, has_defaults: bool
-    ) -> None:
-        """`has_defaults` is that of the store. Without it, a row is like any replacement."""
-        self._given, self._has_defaults = given, has_defaults
+    def __init__(self, given: dict[str, Json], request: pb.DevicesUpdateRequest) -> None:
+        self._given = given
         self._is_row = request.HasField("row") and bool(request.row.desired)
         self._replace, self._row = request.replace or self._is_row, request.row
         self._resend, self._from_device = request.resend, request.from_device
@@ -65,7 +62,7 @@ class Edit:
             for path in self._replaced:
                 if path[0] == name:
                     patch = patches.replacing({name: before}, {name: patch}, path)[name]
-            if name == "desired" and document.version and (again := self._sent_again(before, document)):
+            if name == "desired" and (again := self._sent_again(before, document)):
                 resent: Json = {}
                 for path, value in again.items():
                     patches.put(resent, path, value)
@@ -85,7 +82,7 @@ class Edit:
 
     def _decide(self, document: Document, before: Json, patch: Json, untried: list[Path]) -> Json | None:
         """Records who holds the fields now. Returns all settings, unless they just follow from the patch."""
-        if self._is_row and self._has_defaults:
+        if self._is_row:
             row = patches.merged({}, patch)
             is_live = row or self._row.live or patches.merged({}, self._given.get("labels", {}))
             return settings_with_row(document, before, row, is_live=bool(is_live))
@@ -97,12 +94,12 @@ class Edit:
             return None
         stack, paths = layers.Stack(document, before), self._set_by_hand(before)
         if self._from_device:  # some firmware acknowledges a value by deleting it
-            stack.cleared_by_device(paths, covers=self._has_defaults)
+            stack.cleared_by_device(paths)
             given = patches.fields(self._given["desired"]).items()
             paths = [
                 at for at, it in given if it is not None and not patches.agrees(patches.at(before, at), it)
             ]
-        stack.set_by_hand(paths, untried, covers=self._has_defaults, from_device=self._from_device)
+        stack.set_by_hand(paths, untried, from_device=self._from_device)
         stack.save()
         return None if self._replace else layers.uncover(document, patches.merged(before, patch))
 
@@ -224,10 +221,10 @@ class Imported:
         values: The values of each section that the import includes.
     """
 
-    def __init__(self, given: pb.DeviceDocument, *, is_partial: bool, has_defaults: bool) -> None:
+    def __init__(self, given: pb.DeviceDocument, *, is_partial: bool) -> None:
         if given.version > IMPORTED_VERSION_MAX:
             raise invalid("version", f"may be {IMPORTED_VERSION_MAX}, is {given.version}")
-        self._given, self._is_partial, self._has_defaults = given, is_partial, has_defaults
+        self._given, self._is_partial = given, is_partial
         self.values: dict[str, Json] = {}
         self._times_ms: dict[str, dict[Path, int]] = {}
         for name in SECTIONS:
@@ -282,13 +279,13 @@ class Imported:
     def _settings(self, document: Document) -> Json:
         given, record = self.values["desired"], document.record
         before = document.values("desired") if record.marks else {}
-        if self._is_row and self._has_defaults:
+        if self._is_row:
             return settings_with_row(document, before, given, is_live=self._is_live)
         if record.row_deleted:
             document.set_row_deleted(False)
         if record.marks:
             stack = layers.Stack(document, before)
-            stack.set_by_hand([marks.EVERYTHING], confirmation.untried(record), covers=self._has_defaults)
+            stack.set_by_hand([marks.EVERYTHING], confirmation.untried(record))
             stack.save()
         return given
 

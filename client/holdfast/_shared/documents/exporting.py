@@ -13,7 +13,6 @@ from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.patches import Json
 from holdfast._shared.documents.stored import StoredDocument
-from holdfast.v1.devices_pb2 import DeviceDocument
 
 _CACHED_NAMES_MAX: Final = 100
 
@@ -67,11 +66,3 @@ def line_of_stored(device: str, value: bytes, revision: int, now_ms: int, home: 
     except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
         raise document.foreign() from None
     return _line(device, document.version, record, times)
-
-
-def line_of_message(message: DeviceDocument) -> str:
-    """Exports a document that an older node has listed with its fields."""
-    times = {
-        name: {field.path: field.time_ms for field in getattr(message, name).fields} for name in SECTIONS
-    }
-    return _line(message.device, message.version, message, times)

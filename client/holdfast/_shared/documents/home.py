@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 SEAL: Final = struct.Struct("<BII")
 SEAL_TAG: Final = 9 << 3 | 1
-"""The protobuf tag of DeviceRecord.seal, which lets earlier releases skip the seal."""
+"""The protobuf tag of DeviceRecord.seal, by which the seal is a field of the record."""
 LOW_BITS: Final = 2**32 - 1
 
 
@@ -22,16 +22,14 @@ class Home(NamedTuple):
 
     Attributes:
         number: A number that distinguishes this home from all others.
-        seals: Whether documents are sealed, which requires feature level 4.
-        is_old: Whether the namespace predates that level, so that documents without a seal may be its own.
+        is_old: Whether the namespace predates seals, so that documents without a seal may be its own.
         is_mirror: Whether it is a mirror rather than the primary, so that copies keep the versions of their
             source.
-        is_stored: Whether a consumer stores its keys in a database, and the cluster has feature level 7.
+        is_stored: Whether a consumer stores its keys in a database.
         is_plain: Whether documents created now will never be deflated.
     """
 
     number: int
-    seals: bool = True
     is_old: bool = False
     is_mirror: bool = False
     is_stored: bool = False
@@ -47,16 +45,11 @@ class Home(NamedTuple):
 
 @lru_cache(maxsize=4096)
 def home_of(
-    namespace: str,
-    namespace_home: int,
-    incarnation: int,
-    seals: bool,
-    is_stored: bool = False,
-    is_plain: bool = False,
+    namespace: str, namespace_home: int, incarnation: int, is_stored: bool = False, is_plain: bool = False
 ) -> Home:
     """Builds the `Home` that identifies a namespace in one incarnation of a cluster.
 
     `namespace_home` is the value of `Namespace.home`.
     """
     number = zlib.crc32(f"{incarnation} {namespace_home} {namespace}".encode())
-    return Home(number, seals, not namespace_home, is_stored=is_stored, is_plain=is_plain)
+    return Home(number, is_old=not namespace_home, is_stored=is_stored, is_plain=is_plain)

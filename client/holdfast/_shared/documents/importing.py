@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from holdfast._shared.documents import intents, ownership, schema
-from holdfast._shared.documents.checks import unfinished_upgrade
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.edits import Imported
 from holdfast._shared.documents.patching import earlier_attempt, version_after
-from holdfast._shared.documents.store import Store
 from holdfast._shared.documents.writing import Attempt, Draft, Effect, Write
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.devices_pb2 import DevicesImportResponse as Response
@@ -16,15 +14,9 @@ from holdfast.v1.devices_pb2 import DevicesImportResponse as Response
 class Import(Write):
     """A Devices.Import request, which stores a whole document from another system."""
 
-    def __init__(self, request: pb.DevicesImportRequest, store: Store) -> None:
-        if not store.home.seals:
-            raise unfinished_upgrade("document")
-        if request.document.HasField("row_version") and not store.has_rows:
-            raise unfinished_upgrade("row_version", 7)
+    def __init__(self, request: pb.DevicesImportRequest) -> None:
         self.request, self.counts_once = request, not request.dry_run
-        self._imported = Imported(
-            request.document, is_partial=request.partial, has_defaults=store.has_defaults
-        )
+        self._imported = Imported(request.document, is_partial=request.partial)
 
     def apply(self, document: Document, attempt: Attempt) -> Effect:
         request, receipt = self.request, None
@@ -40,18 +32,17 @@ class Import(Write):
             return Effect.NONE
         ownership.check_write(attempt.inputs.rules.table, self._imported.values)
         rules = attempt.inputs.schema() if (desired := self._imported.values.get("desired", {})) else ""
-        result, has_answers = self._change(document, attempt), attempt.inputs.store.has_answers
+        result = self._change(document, attempt)
         if rules and not self._imported.is_superseded(document):
             # A row need not have the fields that its groups give.
             schema.check(rules, desired if result == Response.RESULT_KEPT else document.values("desired"))
         self._response = Response(result=result, version=document.version)
         # A retry must be recorded even if it changes nothing, because the first attempt may still arrive.
-        is_retry = has_answers and request.waited_ms and (receipt is not None or attempt.in_session)
+        is_retry = request.waited_ms and (receipt is not None or attempt.in_session)
         is_recorded = is_retry or result in (Response.RESULT_CREATED, Response.RESULT_REPLACED)
         if is_recorded and receipt is not None:
             receipt.created = not document.key_revision
-            if has_answers:
-                receipt.version, receipt.outcome = document.version, result
+            receipt.version, receipt.outcome = document.version, result
             document.record.receipts.append(receipt)
         return (
             Effect.STORE if (is_recorded or document.must_be_stored) and not request.dry_run else Effect.NONE

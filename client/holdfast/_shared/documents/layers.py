@@ -150,9 +150,7 @@ class Stack:
 
     # ---- own values ----
 
-    def set_by_hand(
-        self, paths: Collection[Path], untried: list[Path], *, covers: bool, from_device: bool = False
-    ) -> None:
+    def set_by_hand(self, paths: Collection[Path], untried: list[Path], *, from_device: bool = False) -> None:
         """Records that a patch sets or unsets these fields, whether or not their values change.
 
         `untried` is the result of `confirmation.untried` before the patch. A rollout that loses a field also
@@ -166,12 +164,12 @@ class Stack:
                 is_held = field.holder == Holder.ROLLOUT
                 is_open = is_held and field.path in untried and layer.mark.HasField("fetched_ms")
                 self._lose(
-                    layer, field, Holder.DEVICE if is_open and from_device else Holder.HAND, covers=covers
+                    layer, field, Holder.DEVICE if is_open and from_device else Holder.HAND, covers=True
                 )
                 lost += [field.path] * is_held
         _disown_fallbacks(self._document, paths)
 
-    def cleared_by_device(self, paths: Collection[Path], *, covers: bool) -> None:
+    def cleared_by_device(self, paths: Collection[Path]) -> None:
         """Records that the device has written these fields, as some firmware does to acknowledge a value.
 
         That changes nothing for a value that it has fetched. But it cannot be acknowledging one that it has
@@ -181,7 +179,7 @@ class Stack:
             awaited = marks.awaited_paths(self._document.record, layer.mark)
             for field in layer.decisions():
                 if _overlaps(field.path, paths) and (field.path in awaited or field.holder == Holder.OWN):
-                    self._lose(layer, field, Holder.HAND, covers=covers)
+                    self._lose(layer, field, Holder.HAND, covers=True)
 
     def replace_own(self, row: Json, *, is_deleted: bool) -> Json:
         """Makes a row the device's only own values, and returns its settings. A deleted row loses all."""

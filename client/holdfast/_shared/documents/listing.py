@@ -5,7 +5,6 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, Final
 
-from holdfast._shared.documents import connections
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.exporting import line_of_stored
 from holdfast._shared.documents.search import Search, Tally
@@ -28,8 +27,6 @@ async def _search_of(store: Store, query: DeviceSearch) -> Search:
     """Builds the search for a query, and fills in the query's `run` if it reads connections."""
     if not (search := Search(query)).reads_connections:
         return search
-    if not store.has_connections:
-        raise connections.unfinished_upgrade("where" if query.selection.where else "by")
     query.run = await store.bridge_run()
     return Search(query)
 

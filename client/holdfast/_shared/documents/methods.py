@@ -18,22 +18,22 @@ from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import devices_pb2 as pb
 
 
-def _update_or_note(request: pb.DevicesUpdateRequest, store: Store) -> Write:
+def _update_or_note(request: pb.DevicesUpdateRequest) -> Write:
     has_patch = request.desired or request.reported or request.labels
     is_update = (
         request.HasField("row") or request.reset_paths or (has_patch and not request.HasField("connection"))
     )
-    return (Update if is_update else Note)(request, store)
+    return (Update if is_update else Note)(request)
 
 
-WRITE_OF: Final[dict[type, Callable[[Any, Any], Write]]] = {
+WRITE_OF: Final[dict[type, Callable[[Any], Write]]] = {
     pb.DevicesUpdateRequest: _update_or_note,
     pb.DevicesSyncRequest: Sync,
     pb.DevicesImportRequest: Import,
     pb.DevicesDeleteRequest: Delete,
     pb.DevicesGetRequest: Fetch,
 }
-"""For each type of request, the function that makes a `Write` from the request and a store."""
+"""For each type of request, the function that makes a `Write` from the request."""
 
 
 async def write(store: Store, request: Any) -> Any:
@@ -63,7 +63,7 @@ async def missed(
     section = request.section or "desired"
     read = pb.DevicesGetRequest(device=request.device, fetch=for_device and section == "desired")
     document = await _read_for_response(store, read)
-    changes = changes_since(store, document, section, request.since)
+    changes = changes_since(document, section, request.since)
     return pb.DevicesWatchResponse(missing=not document.key_revision, **changes)
 
 

@@ -6,7 +6,6 @@ from typing import Final
 
 from holdfast._shared.documents import connections, crash_signals, marks
 from holdfast._shared.documents.document import SECTIONS, Document
-from holdfast._shared.documents.store import Store
 from holdfast._shared.documents.writing import Attempt, Draft, Effect, Write
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.v1 import devices_pb2 as pb
@@ -17,12 +16,9 @@ EVENTS_MAX: Final = 8
 class Note(Write):
     """A Devices.Update request without patches. It never creates a document."""
 
-    def __init__(self, request: pb.DevicesUpdateRequest, store: Store) -> None:
-        note = request.connection
+    def __init__(self, request: pb.DevicesUpdateRequest) -> None:
         if not request.HasField("connection"):
             raise invalid("desired", "is required, unless reported or labels is given")
-        if not (store.has_connections or note.HasField("heard_ms") or note.lost_version):
-            raise connections.unfinished_upgrade("connection")
         if any(getattr(request, name) for name in SECTIONS):
             raise invalid("connection", "cannot be given together with a patch")
         self.request = request
@@ -30,10 +26,10 @@ class Note(Write):
     def apply(self, document: Document, attempt: Attempt) -> Effect:
         if not document.key_revision:
             return Effect.NONE
-        store, record, note = attempt.inputs.store, document.record, self.request.connection
-        home = store.home.number
-        has_changed = store.has_connections and connections.apply(record, note, document.now_ms, home)
-        for event in note.events[:EVENTS_MAX] if store.has_trials else ():
+        record, note = document.record, self.request.connection
+        home = attempt.inputs.store.home.number
+        has_changed = connections.apply(record, note, document.now_ms, home)
+        for event in note.events[:EVENTS_MAX]:
             has_changed |= bool(event.kind) and crash_signals.record_event(
                 record, event, document.now_ms, note.run ^ home
             )

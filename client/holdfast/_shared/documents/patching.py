@@ -35,7 +35,7 @@ class Patching(Write):
         """Records a contact of the device, if this is one. Returns whether that alone requires a write."""
 
     def describe(self, receipt: DeviceRecord.Receipt, document: Document) -> None:
-        """Adds to a new receipt what a retry's response needs from feature level 8 on."""
+        """Adds to a new receipt what a retry's response needs."""
 
     def apply(self, document: Document, attempt: Attempt) -> Effect:
         request, is_new = self.request, not document.key_revision
@@ -46,7 +46,7 @@ class Patching(Write):
         self.earlier = earlier_attempt(document, receipt, request.waited_ms, attempt)
         if self.earlier is not None:
             return Effect.NONE
-        if is_new and document.version:
+        if is_new:
             document.count_from(self.deleted_version(attempt) + 1)
         is_later = (
             request.sequence and self.texts.get("reported") and document.record_sequence(request.sequence)
@@ -66,8 +66,7 @@ class Patching(Write):
         if receipt is not None:
             receipt.answer = 0 if has_changed else document.revision(*self.texts) + 1
             receipt.created = is_new
-            if attempt.inputs.store.has_answers:
-                self.describe(receipt, document)
+            self.describe(receipt, document)
             document.record.receipts.append(receipt)
         if self.since:
             document.confirm(self.since)

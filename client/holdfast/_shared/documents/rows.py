@@ -47,7 +47,8 @@ def is_deleted(record: DeviceRecord) -> bool:
     """Returns whether the device's row is deleted, so that it gets no default or rollout."""
     if record.HasField("row_deleted") or not record.HasField("row_version"):
         return record.row_deleted
-    # Below feature level 8, it is deleted if it is still without settings. 0 is the latest revision.
+    # Earlier releases stored no such field. Their row is deleted if the document is still without settings.
+    # 0 is the latest revision.
     changes = [revision or VERSION_MAX for revision in record.desired.revisions]
     row_revision = (record.row_revision or VERSION_MAX) if record.HasField("row_revision") else 0
     return record.desired.json == "{}" and max(changes, default=0) <= row_revision

@@ -39,6 +39,8 @@ class Store(Protocol):
     """How stale the reads since the last write may be, or 0 if they came from the primary."""
     found_tombstone: bool
     """Whether the last read found the tombstone of a deleted document."""
+    searches_at_shards: bool
+    """Whether scans support `Scan.device_search`. Those of the fake do not."""
 
     @property
     def rules(self) -> DeviceRules:
@@ -49,44 +51,8 @@ class Store(Protocol):
         """Whether the namespace places its keys by their hashes."""
 
     @property
-    def has_queues(self) -> bool:
-        """Whether the cluster's feature level supports change queues."""
-
-    @property
-    def searches_at_shards(self) -> bool:
-        """Whether all nodes support `Scan.device_search`."""
-
-    @property
-    def judges_at_shards(self) -> bool:
-        """Whether all nodes support `DeviceSearch.rollout`."""
-
-    @property
     def may_read_all(self) -> bool:
         """Whether the caller may read every key of the namespace."""
-
-    @property
-    def has_connections(self) -> bool:
-        """Whether all nodes support storing a device's connection state (`DeviceRecord.connection`)."""
-
-    @property
-    def has_trials(self) -> bool:
-        """Whether all nodes support recording crash signals during a rollout (`DeviceRecord.Trial`)."""
-
-    @property
-    def has_tombstones(self) -> bool:
-        """Whether shards remember deleted documents. If not, every missing one counts as deleted."""
-
-    @property
-    def has_rows(self) -> bool:
-        """Whether all nodes support storing a database row's version (`DeviceRecord.row_version`)."""
-
-    @property
-    def has_answers(self) -> bool:
-        """Whether receipts may hold the version and the outcome of their write."""
-
-    @property
-    def has_defaults(self) -> bool:
-        """Whether all nodes keep the defaults that own values cover, and know deleted rows and resets."""
 
     @property
     def elapsed_ms(self) -> int:
@@ -137,7 +103,7 @@ class Found(NamedTuple):
         document = Document(device, self.value, self.revision, now_ms, home)
         if self.has_tombstone:
             document.make_known()
-        elif not self.revision and store.has_tombstones:
+        elif not self.revision:
             document.record.is_partial = True
         return document
 

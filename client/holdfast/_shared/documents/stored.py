@@ -53,7 +53,7 @@ class StoredDocument:
 
     Attributes:
         key_revision: The revision of its key, or 0 if the document does not exist.
-        version: The document's version, which is 0 below feature level 4.
+        version: The document's version, which is 0 if a release without seals has stored it.
         is_sealed: Whether it was written at this key. If not, only `Document` knows its version and
             revisions.
     """

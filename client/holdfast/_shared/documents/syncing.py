@@ -8,7 +8,6 @@ from holdfast._shared.documents import crash_signals, intents, marks, patches, v
 from holdfast._shared.documents.document import MIXED, Document
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.patching import Patching
-from holdfast._shared.documents.store import Store
 from holdfast._shared.documents.writing import Attempt, Draft, Effect, Write
 from holdfast.v1 import devices_pb2 as pb
 
@@ -19,12 +18,12 @@ It makes the first settings arrive in full.
 """
 
 
-def changes_since(store: Store, document: Document, section: str, since: str) -> dict[str, Any]:
+def changes_since(document: Document, section: str, since: str) -> dict[str, Any]:
     """Returns a section's changes since a point.
 
     If the section's content is unknown, it reports no changes, so that the caller keeps its own copy.
     """
-    if document.is_unknown(section) and store.has_tombstones:
+    if document.is_unknown(section):
         return {"point": since} if since else {"point": NO_POINT, "patch": "{}"}
     return document.changes(section, since)
 
@@ -34,9 +33,9 @@ class Sync(Patching):
 
     needs_primary = False
 
-    def __init__(self, request: pb.DevicesSyncRequest, store: Store) -> None:
+    def __init__(self, request: pb.DevicesSyncRequest) -> None:
         text = request.reported
-        self.request, self.texts, self.since, self._store = request, {"reported": text}, request.since, store
+        self.request, self.texts, self.since = request, {"reported": text}, request.since
         self.content = f"{self.texts} {request.replace} None" if text and request.request_id else ""
         self._report = patches.patch_of(text, "reported") if text else None
         self.counts_once = bool(text)
@@ -66,7 +65,7 @@ class Sync(Patching):
 
     def response(self, draft: Draft) -> pb.DevicesSyncResponse:
         draft.document.withhold_unfetched()
-        changes = changes_since(self._store, draft.document, "desired", self.since)
+        changes = changes_since(draft.document, "desired", self.since)
         return pb.DevicesSyncResponse(request_id=self.request.request_id, **changes)
 
 
@@ -84,9 +83,6 @@ class Fetch(Write):
     """A Devices.Get request that may have to store the document."""
 
     needs_primary = False
-
-    def __init__(self, request: pb.DevicesGetRequest, _: Store) -> None:
-        self.request = request
 
     def apply(self, document: Document, attempt: Attempt) -> Effect:
         request = self.request

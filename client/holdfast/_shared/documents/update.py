@@ -6,18 +6,11 @@ from collections.abc import Collection
 from typing import Final
 
 from holdfast._shared.documents import marks, ownership, patches, rows, schema
-from holdfast._shared.documents.checks import (
-    check_revision,
-    check_version,
-    expected_revision,
-    new_field,
-    unfinished_upgrade,
-)
+from holdfast._shared.documents.checks import check_revision, check_version, expected_revision
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.edits import Edit
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.patching import Patching, version_after
-from holdfast._shared.documents.store import Store
 from holdfast._shared.documents.writing import Attempt, Draft, Effect
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.errors import Reason, error
@@ -36,22 +29,18 @@ class Update(Patching):
 
     counts_once = True
 
-    def __init__(self, request: pb.DevicesUpdateRequest, store: Store) -> None:
-        if (has_row := request.HasField("row")) and not store.has_rows:
-            raise unfinished_upgrade("row", 7)
-        if not store.home.seals and (field := new_field(request)):
-            raise unfinished_upgrade(field)
-        self.request, self._home = request, store.home
-        self._row = row = _checked_row(request, store) if has_row else None
-        self._rewinds = row.rewinds if row and row.HasField("rewinds") and store.has_defaults else None
+    def __init__(self, request: pb.DevicesUpdateRequest) -> None:
+        self.request = request
+        self._row = row = _checked_row(request) if request.HasField("row") else None
+        self._rewinds = row.rewinds if row and row.HasField("rewinds") else None
         if request.reset_paths:
-            _check_reset(request, store)
+            _refuse_others(request, _NOT_WITH_RESET, "a reset")
         desired = "{}" if request.reset_paths else (row and row.desired) or request.desired
         self.texts, given = {}, {}
         for name in SECTIONS:
             if text := desired if name == "desired" else getattr(request, name):
                 self.texts[name], given[name] = text, patches.patch_of(text, name)
-        self._edit = Edit(given, request, has_defaults=store.has_defaults)
+        self._edit = Edit(given, request)
         self._is_conditional = request.HasField("if_revision") or request.HasField("if_version")
         self.content = self._content() if request.request_id else ""
 
@@ -157,7 +146,8 @@ class Update(Patching):
         if self.request.with_documents and document.key_revision:
             if draft.change is not None:  # the write has given its new fields their revision
                 revision, now_ms = document.key_revision, document.now_ms
-                document = Document(document.device, draft.stored(), revision, now_ms, self._home)
+                home = self._attempt.inputs.store.home
+                document = Document(document.device, draft.stored(), revision, now_ms, home)
             response.current.CopyFrom(document.message(with_fields=True))
         return response
 
@@ -168,19 +158,11 @@ def _refuse_others(request: pb.DevicesUpdateRequest, names: Collection[str], wha
             raise invalid(field.name, f"cannot be given together with {what}: send two updates")
 
 
-def _checked_row(request: pb.DevicesUpdateRequest, store: Store) -> pb.DeviceRow:
+def _checked_row(request: pb.DevicesUpdateRequest) -> pb.DeviceRow:
     row = request.row
     _refuse_others(request, _NOT_WITH_WHOLE_ROW if row.desired else _NOT_WITH_ROW, "a row")
     if not row.HasField("version"):
         raise invalid("row.version", "is required")
-    if not (row.desired or (request.desired and store.has_defaults)):
+    if not (row.desired or request.desired):
         raise invalid("row.desired", "is required: for a deleted row, send {}")
-    if request.labels and not store.has_defaults:
-        raise unfinished_upgrade("labels", 8)
     return row
-
-
-def _check_reset(request: pb.DevicesUpdateRequest, store: Store) -> None:
-    if not store.has_defaults:
-        raise unfinished_upgrade("reset_paths", 8)
-    _refuse_others(request, _NOT_WITH_RESET, "a reset")

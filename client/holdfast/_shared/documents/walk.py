@@ -84,7 +84,7 @@ class Walk:
         self._store, self._query, self._examiner, self._keys = store, query, examiner, keys
         self.place, self._until = places
         query.may_use_index = store.may_read_all
-        self._is_at_shards = store.judges_at_shards if query.rollout else store.searches_at_shards
+        self._is_at_shards = store.searches_at_shards
         starts = (each.start for each in store.ranges_of(query.selection.prefix))
         self._cuts = [start for start in starts if start > self.place and start in places]
         self._ahead: deque[tuple[bytes, asyncio.Task[Part]]] = deque()

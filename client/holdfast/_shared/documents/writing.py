@@ -48,7 +48,7 @@ class Attempt(NamedTuple):
         elapsed_ms: The time since the request has arrived.
         in_session: Whether a session records its write.
         recorded: The revision of an earlier attempt's write, if the session has recorded one.
-        answer: What `Write.answer` gave for that attempt. It is None below feature level 8.
+        answer: What `Write.answer` gave for that attempt, or None if the session does not have it.
         kept_version: The last version of the device's deleted document, or 0 if the shard knows none.
     """
 
@@ -63,11 +63,10 @@ class Attempt(NamedTuple):
 
 
 class Swap(Struct, gc=False):
-    """The fields of the CompareAndSet that stores a document. A message would cost far more."""
+    """The CompareAndSet that stores a document, with `ends_with_revision`. A message would cost far more."""
 
     revision: int
     value: bytes
-    ends_with_revision: bool
 
 
 class Draft(Struct):
@@ -86,7 +85,8 @@ class Draft(Struct):
         """Returns the change as an operation. There must be one."""
         key = self.document.device.encode()
         if isinstance(self.change, Swap):
-            return cache.Operation(key=key, compare_and_set=cache.CompareAndSet(**asdict(self.change)))
+            swap = cache.CompareAndSet(**asdict(self.change), ends_with_revision=True)
+            return cache.Operation(key=key, compare_and_set=swap)
         return cache.Operation(key=key, delete=self.change)
 
     def can_do_without(self, refusal: HoldfastError) -> bool:
@@ -97,7 +97,7 @@ class Draft(Struct):
         """Returns the key's value after the request. After a write, set `document.key_revision` first."""
         if not isinstance(swap := self.change, Swap):
             return self.found.value if swap is None else b""
-        return ending_with(swap.value, self.document.key_revision) if swap.ends_with_revision else swap.value
+        return ending_with(swap.value, self.document.key_revision)
 
 
 class Write(ABC):
@@ -135,18 +135,15 @@ class Write(ABC):
 
 def decide(write: Write, found: Found, attempt: Attempt) -> Draft:
     """Applies a request to what the shard has. Raises HoldfastError or Lacking."""
-    store = attempt.inputs.store
     write.prepare(found, attempt)
-    document = found.document(write.request.device, store, attempt.now_ms)
+    document = found.document(write.request.device, attempt.inputs.store, attempt.now_ms)
     if (effect := write.apply(document, attempt)) is Effect.NONE:
         return Draft(found, document, effect, None)
     if effect is Effect.RECORD:
         return Draft(found, document, effect, cache.Delete(if_revision=0))
     if effect is not Effect.REMOVE:
-        return Draft(found, document, effect, Swap(found.revision, document.encoded(), document.version > 0))
-    removal = cache.Delete(
-        if_revision=found.revision, removes=store.has_queues, leaves_tombstone=store.has_tombstones
-    )
-    if found.revision and (store.has_answers or attempt.inputs.rules.is_adopted):
+        return Draft(found, document, effect, Swap(found.revision, document.encoded()))
+    removal = cache.Delete(if_revision=found.revision, removes=True, leaves_tombstone=True)
+    if found.revision:
         removal.kept_version = document.version
     return Draft(found, document, effect, removal)

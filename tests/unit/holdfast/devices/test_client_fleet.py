@@ -7,9 +7,7 @@ import pytest
 from holdfast._shared.device_prefixes import PLAIN
 from holdfast._shared.documents import listing, methods
 from holdfast._shared.documents.stored import record_in
-from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.devices._fake import FakeDevices
-from holdfast.errors import Reason, error
 from holdfast.testing import FakeBlockingClient
 
 FIRMWARE = {"a": "1.1", "b": "1.1", "c": "1.10", "d": 1, "e": 1.0, "f": True, "g": ["1.1"], "h": None}
@@ -155,22 +153,6 @@ def test_a_watch_resumes_after_each_single_change(client):
     client.compact()
     with pytest.raises(holdfast.HoldfastError, match="COMPACTED"):
         client.devices.watch_fleet(since=first)
-
-
-def test_nodes_without_count_are_asked_for_a_listing(client, monkeypatch):
-    """So `device list --count` works with an earlier release. Conditions and groups do not."""
-    call = FakeDevices.call
-
-    async def of_earlier_release(self, request, *arguments):
-        if rpc_of(request).name in ("Find", "Count"):
-            raise error(Reason.INVALID, "no such method", field="method")
-        return await call(self, request, *arguments)
-
-    monkeypatch.setattr(FakeDevices, "call", of_earlier_release)
-    assert [client.devices.count(prefix, differs=True).total for prefix in ("", "a", "x")] == [8, 1, 0]
-    for given in ({"by": "desired/on"}, {"where": "desired/on=true"}):
-        with pytest.raises(holdfast.InvalidError, match="no such method"):
-            client.devices.count(**given)
 
 
 def test_a_document_with_damaged_defaults_does_not_fail_a_listing(client):

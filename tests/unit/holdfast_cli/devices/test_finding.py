@@ -89,7 +89,7 @@ def test_a_query_that_has_read_many_devices_says_what_would_help(console, monkey
 
         return with_scan
 
-    for name in ("Count", "List"):
+    for name in ("Count", "Find"):
         monkeypatch.setitem(methods.UNARY, name, reporting(methods.UNARY[name]))
     said = []
     for devices in (9_999, 10_000):  # noqa: B007 - `with_scan` reads it

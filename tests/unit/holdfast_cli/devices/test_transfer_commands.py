@@ -97,21 +97,14 @@ def test_one_bad_device_means_that_none_is_imported(console, second, cause):
     assert cause in done.stderr
 
 
-@pytest.mark.parametrize(
-    ("failure", "cause"),
-    [
-        (error(Reason.PERMISSION_DENIED, "may not"), "may not"),
-        (error(Reason.INVALID, "has no method", field="method"), "holdfast cluster upgrade"),
-    ],
-)
-def test_a_missing_right_or_an_earlier_release_shows_before_the_first_write(console, failure, cause):
+def test_a_missing_right_shows_before_the_first_write(console):
     """Even if it would concern only one of the devices."""
-    console.fake.fail_next("devices.update", failure)
+    console.fake.fail_next("devices.update", error(Reason.PERMISSION_DENIED, "may not"))
 
     done = console.run("device", "import", "-", stdin=lines(SHADOW, SHADOW | {"thingName": "pump"}))
 
     assert (done.exit_code, count(console)) == (3, 0)
-    assert cause in done.stderr
+    assert "may not" in done.stderr
 
 
 @pytest.mark.parametrize(

@@ -47,7 +47,7 @@ def test_the_status_says_what_happens_next(capsys, state, counts, text):
     ],
 )
 def test_a_list_of_devices_shows_the_verdict_and_why(capsys, outcome, detail, verdict, row):
-    """Nodes up to 0.4.0 do not say why a device is unknown. A device still unpacks into three items."""
+    """Without a detail, the outcome says why. A device still unpacks into three items."""
     device = RolloutDevice("lamp", outcome, detail)
     device.verdict = verdict
 

@@ -9,7 +9,6 @@ from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.documents import schema
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.inputs import Inputs
-from holdfast_node.devices.forwarding import Routes
 from holdfast_node.devices.store import ClusterStore, Shared
 
 RULES = json.dumps({"properties": {"a": {"items": {"allOf": [{"minimum": 0}] * 999}}}})
@@ -27,7 +26,7 @@ def test_costly_checks_do_not_share_a_pass_of_the_loop():
 
     async def batch():
         context = SimpleNamespace(now=lambda: 0.0)
-        shared = Shared(Routes(context, None, None, None), None, asyncio.Lock(), Counter(), {}, {})
+        shared = Shared(context, None, None, None, asyncio.Lock(), Counter(), {}, {})
         caller = SimpleNamespace(cleared=lambda namespace, _clearance: namespace)
         call = SimpleNamespace(caller=caller, clearance=None, is_admitted=False, began=0.0, deadline=600.0)
         await asyncio.gather(*(update(shared, call) for _ in range(3)))

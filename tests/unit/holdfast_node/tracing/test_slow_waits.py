@@ -8,7 +8,6 @@ import pytest
 from holdfast._shared.documents.home import Home
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
-from holdfast_node.devices.forwarding import Routes
 from holdfast_node.devices.store import ClusterStore, Shared
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.rpc.cache.service import CacheService
@@ -25,7 +24,7 @@ def listed(peers, act):
 
     async def main():
         node = peers.serve(shard(9, 2))
-        node.context.slow, node.context.feature_level = SlowOperations(100), 3
+        node.context.slow = SlowOperations(100)
         await act(node)
         found = [(timed, timed.seconds_by_part()) for timed in node.context.slow.latest()]
         return [(timed.kind, timed.error, max(parts, key=parts.get)) for timed, parts in found]
@@ -34,8 +33,8 @@ def listed(peers, act):
 
 
 def store_of(node, call):
-    routes = Routes(node.context, node.gateway, None, None)
-    return ClusterStore(Shared(routes, {}, None, set(), {}, {}), "default", call, Home(0))
+    shared = Shared(node.context, node.gateway, None, {}, None, set(), {}, {})
+    return ClusterStore(shared, "default", call, Home(0))
 
 
 def test_a_write_counts_its_failed_attempt_as_a_retry(tmp_path):

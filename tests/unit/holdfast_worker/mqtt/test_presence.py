@@ -171,15 +171,10 @@ async def test_a_crowd_takes_limited_memory_and_writes(bridge, monkeypatch, **_)
 
 
 @with_bridge
-async def test_selections_without_a_true_answer_are_refused(bridge, monkeypatch, **_):
-    """A misspelled one, that of a rollout, and any before the upgrade is finished."""
+async def test_selections_without_a_true_answer_are_refused(bridge, **_):
+    """A misspelled one, and that of a rollout."""
     for where in ("connection/state=online", "connection/connected=true"):
         with pytest.raises(InvalidError, match=r"state|unknown"):
             await bridge.found(where)
     with pytest.raises(InvalidError, match="a rollout cannot"):
         Selection(selection_of(where="connection/state=connected"))
-    monkeypatch.setattr(FakeDevices, "has_connections", False)
-    with pytest.raises(InvalidError, match="feature level 5"):
-        await bridge.found("connection/state=unknown")
-    await bridge.see("lamp")
-    assert (await bridge.shown()).state == "unknown"

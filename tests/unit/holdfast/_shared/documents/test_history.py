@@ -9,7 +9,7 @@ from holdfast_node.rollouts.change import Change
 
 
 def by_hand(**desired):
-    edit = Edit({"desired": desired}, DevicesUpdateRequest(), has_defaults=True)
+    edit = Edit({"desired": desired}, DevicesUpdateRequest())
     return lambda document: edit.apply(document, DeviceChanges())
 
 
