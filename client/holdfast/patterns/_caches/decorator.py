@@ -121,8 +121,7 @@ class _Calls:
         bound.apply_defaults()
         values = bound.arguments.values()
         name = arguments.key_of(values) if self._key is None else self._key(*bound.args, **bound.kwargs)
-        # Earlier releases would mistake an entry's header for part of the value, unless they expect JSON.
-        shape = arguments.shape_of(values) if self._key is None and self.cache._codec.is_default else ""
+        shape = arguments.shape_of(values) if self._key is None else ""
         names = (
             tags.names_of(settings.tags(*bound.args, **bound.kwargs)) if settings.tags and with_tags else ()
         )

@@ -74,7 +74,7 @@ class Entry(NamedTuple):
 
     def fits(self, wanted: Lookup) -> bool:
         has_tags = not wanted.tags or all(tag in self.tags for tag in wanted.tags)
-        return has_tags and self.shape in ("", wanted.shape)
+        return has_tags and self.shape == wanted.shape
 
     def fresh_ms(self, key: bytes, settings: Settings) -> int:
         """Returns how long the entry stays fresh after it is stored."""

@@ -9,7 +9,17 @@ import math
 import prometheus_client
 import pytest
 from holdfast import InvalidError, Reason
-from holdfast.patterns import BlockingCached, Cached, LoadError, PatternError, bypass, cached, export_metrics
+from holdfast.patterns import (
+    JSON,
+    PICKLE,
+    BlockingCached,
+    Cached,
+    LoadError,
+    PatternError,
+    bypass,
+    cached,
+    export_metrics,
+)
 from holdfast.patterns._loading import metrics
 from holdfast.testing import FakeClient
 
@@ -147,10 +157,21 @@ def test_a_string_is_not_treated_as_a_list_of_tags(client):
         BlockingCached(client, **PATIENT).set(1, 1, tags="user")
 
 
-def test_lists_and_tuples_share_a_key_but_not_a_result(client):
-    """Earlier releases use that key too."""
-    kind = cached(client, **PATIENT)(lambda value: type(value).__name__)
+@pytest.mark.parametrize("serializer", [None, JSON, PICKLE], ids=["default", "JSON", "PICKLE"])
+def test_lists_and_tuples_share_a_key_but_not_a_result(client, serializer):
+    kind = cached(client, **PATIENT, serializer=serializer)(lambda value: type(value).__name__)
     assert [kind((1, 2)), kind([1, 2]), kind((1, 2))] == ["tuple", "list", "tuple"]
+
+
+def test_a_stored_result_that_does_not_say_whether_it_is_for_a_list_is_not_used(client):
+    """The latest release stores such results, under the key that an invalidation must reach."""
+    kind = cached(client, **PATIENT, serializer=JSON)(lambda value: type(value).__name__)
+    client.put("f/[1,2]", '"tuple"', ttl=60)
+    assert kind([1, 2]) == "list"
+
+    client.put("f/[1,2]", '"tuple"', ttl=60)
+    kind.invalidate([1, 2])
+    assert client.get("f/[1,2]").value != b'"tuple"'
 
 
 @pytest.mark.parametrize("how", ["block", "variable"])
