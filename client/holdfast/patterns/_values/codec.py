@@ -16,7 +16,7 @@ from holdfast.patterns._values import rows, unloaded
 from holdfast.patterns._values.classes import GIVEN_FIELDS, attributes, has_equality, native_base
 from holdfast.patterns._values.default import DefaultSerializer
 from holdfast.patterns._values.return_types import ReturnType, annotation_of
-from holdfast.patterns._values.serializers import JSON, NOT_COMPARED, Serializer, as_bytes
+from holdfast.patterns._values.serializers import NOT_COMPARED, Serializer, as_bytes
 from holdfast.patterns._values.standard_types import Unsupported
 
 log = logging.getLogger("holdfast.patterns")
@@ -152,13 +152,8 @@ class Codec:
             data = self._default.dumps(value)
             return Encoded(data, self._default.loads(data))
         except Exception as error:
-            reason = _reason(error)
-            if not _was_accepted(value):
-                raise BadValueError(
-                    f"{_named(value, key)} cannot be serialized ({reason}): {_ADVICE}"
-                ) from error
-        self._warn_once(f"{_named(value, key)} is not cached ({reason})", _ADVICE)
-        return Encoded(None, value)
+            message = f"{_named(value, key)} cannot be serialized ({_reason(error)}): {_ADVICE}"
+            raise BadValueError(message) from error
 
     def _by_own(self, serializer: Serializer[Any], value: Any, key: bytes) -> Encoded:
         try:
@@ -197,15 +192,6 @@ def _reason(error: Exception) -> str:
     if isinstance(error, Unsupported):
         return f"value{error.path} holds an object of type {error.kind.__qualname__}"
     return "it contains itself, or is nested too deeply" if isinstance(error, RecursionError) else str(error)
-
-
-def _was_accepted(value: Any) -> bool:
-    """Returns whether earlier releases cached the value as JSON, in which case it must not raise now."""
-    try:
-        JSON.dumps(value)
-    except (TypeError, ValueError, RecursionError):
-        return False
-    return True
 
 
 class Difference(NamedTuple):

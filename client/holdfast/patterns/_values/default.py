@@ -1,10 +1,10 @@
 """The default serializer, which uses the first of three formats that preserves a value exactly.
 
-1. Plain JSON, for values that consist of JSON's types. Other languages and earlier versions read it.
+1. Plain JSON, for values that consist of JSON's types. Other languages read it.
 2. TYPED, a digest of the return type's classes, and JSON that msgspec reads by that type. It is the fastest.
 3. TAGGED and JSON that names its types.
 
-The marks make the last two a miss for earlier versions, which would take a date for a string.
+The marks make the last two a miss for other readers, which would take a date for a string.
 
 `holdfast warm` knows no return type. It writes ROW in place of TAGGED, and the reader converts that value.
 """

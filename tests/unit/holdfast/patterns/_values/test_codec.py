@@ -354,12 +354,14 @@ def test_a_value_that_cannot_be_rebuilt_is_refused(value, told):
         Codec(None, None).encode(value, b"k")
 
 
-def test_what_earlier_versions_accepted_is_returned_with_one_warning(caplog):
-    """It is not cached."""
+def test_a_value_that_only_looks_like_json_is_refused_too_but_a_load_returns_it(caplog):
+    """The load warns once, and the value is not cached."""
     codec, value = Codec(None, None), collections.defaultdict(lambda: 1)
-    with pytest.warns(ChangedValueWarning, match="is not cached"):
-        assert codec.encode(value, b"k").value is value
-    assert codec.encode(value, b"k").data is None
+    with pytest.raises(BadValueError, match="cannot be serialized"):
+        codec.encode(value, b"k")
+    with pytest.warns(ChangedValueWarning, match="are not cached"):
+        assert codec.encode_loaded(value, b"k").value is value
+    assert codec.encode_loaded(value, b"k").data is None
     assert len(caplog.records) == 1
 
 
