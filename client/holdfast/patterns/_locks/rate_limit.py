@@ -2,24 +2,18 @@
 
 A counter's name consists of the prefix, the key and a digest of the limit. The digest comes last, so that
 permissions and units apply to the name as they do to the prefix and key.
-
-Earlier releases had no digest. A window that they began continues under the new name, with the same count and
-end time. A limit looks for such windows only during the first `per` seconds after it is created.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import hashlib
 import inspect
 from collections.abc import Coroutine
 from typing import Any, NamedTuple, TypeVar
 
 from holdfast._shared.protocol.argument_types import wrong_type
-from holdfast._shared.protocol.arguments import INT64_MAX, TTL_MS_MIN
-from holdfast._shared.system import elapsed_ms
-from holdfast.client import Client
+from holdfast._shared.protocol.arguments import INT64_MAX
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.patterns._arguments import Key, Seconds, count, duration_ms, full_key, name_of
 from holdfast.patterns._caching import caching
@@ -61,11 +55,6 @@ class _FailedOpen(Decision):
     __slots__ = ()
 
 
-class _Window(NamedTuple):
-    used: int
-    left_ms: int
-
-
 class _RateLimit:
     """The shared implementation of `RateLimit` and `BlockingRateLimit`."""
 
@@ -93,7 +82,6 @@ class _RateLimit:
         identity = b"%d %d %d" % (len(self._prefix), self._limit, self._per_ms)
         self._suffix = b"#" + hashlib.sha256(identity).hexdigest()[:16].encode()
         self._has_warned = False
-        self._inherits_until_ms = elapsed_ms() + self._per_ms
 
     async def _take(self, key: Key, cost: int) -> Decision:
         name, cost = full_key(self._prefix, key) + self._suffix, count(cost, "cost", self._limit)
@@ -116,35 +104,17 @@ class _RateLimit:
             caller_of(self._client, blocks=self._blocks),
         )
         cluster = caller.cluster
-        await caller.call(lambda: self._answer(cluster, name, self._end(cluster.client, name), insists=True))
+        await caller.call(lambda: self._answer(cluster, name, cluster.client.delete(name), insists=True))
 
     # ---- on the client's event loop ----
 
-    async def _first_window(self, client: Client, name: bytes) -> _Window:
-        """Returns a counter's initial window, which is either inherited from an earlier release or new."""
-        if elapsed_ms() < self._inherits_until_ms:
-            with contextlib.suppress(HoldfastError):  # the write that follows reports what matters
-                reading = await client.get(name.removesuffix(self._suffix), level=Level.LINEARIZABLE)
-                if reading.value and reading.value.isdigit() and 0 < reading.ttl_ms <= self._per_ms:
-                    return _Window(min(int(reading.value), self._limit), max(reading.ttl_ms, TTL_MS_MIN))
-        return _Window(0, self._per_ms)
-
-    async def _end(self, client: Client, name: bytes) -> None:
-        if (await self._first_window(client, name)).used:
-            await client.delete(name.removesuffix(self._suffix))
-        await client.delete(name)
-
     async def _decide(self, cluster: Cluster, name: bytes, cost: int) -> Decision:
-        client, insists, first = cluster.client, not self._fails_open, _Window(0, self._per_ms)
+        client, insists = cluster.client, not self._fails_open
 
         async def increment() -> int:
-            nonlocal first
             # The check continues if this call is cancelled, and the client remembers its result.
             await asyncio.shield(cluster.shards.start(check_never_evicts(client)))
-            first = await self._first_window(client, name)
-            done = await caching(client).increment(
-                name, cost, initial=first.used, maximum=self._limit, ttl_ms=first.left_ms
-            )
+            done = await caching(client).increment(name, cost, maximum=self._limit, ttl_ms=self._per_ms)
             return done.value
 
         try:
@@ -152,10 +122,10 @@ class _RateLimit:
         except HoldfastError as exc:
             if exc.reason is not Reason.CONDITION_FAILED:  # even if an earlier attempt is in doubt
                 raise
-            return await self._refusal(cluster, name, first)
+            return await self._refusal(cluster, name)
         return Decision(True, self._limit - used, 0.0)
 
-    async def _refusal(self, cluster: Cluster, name: bytes, first: _Window) -> Decision:
+    async def _refusal(self, cluster: Cluster, name: bytes) -> Decision:
         """Builds the decision for a refused request, assuming a full window if the counter is unreadable."""
         reading = cluster.client.get(name, level=Level.LINEARIZABLE)
         try:
@@ -164,8 +134,8 @@ class _RateLimit:
             if not is_outage(exc):
                 raise
             return Decision(False, 0, self._per_ms / 1000)
-        window = first if first.used and not counter else _Window(int(counter.value or 0), counter.ttl_ms)
-        return Decision(False, max(0, self._limit - window.used), max(1, window.left_ms) / 1000)
+        used = int(counter.value or 0)
+        return Decision(False, max(0, self._limit - used), max(1, counter.ttl_ms) / 1000)
 
     async def _answer(
         self, cluster: Cluster, name: bytes, work: Coroutine[Any, Any, T], *, insists: bool

@@ -61,21 +61,6 @@ def test_a_forgotten_await_lets_nobody_pass():
         assert isinstance(take, mock.AsyncMock)
 
 
-@pytest.mark.parametrize("used", [2, 3])
-def test_a_window_of_an_earlier_release_goes_on(used):
-    """Its counter was named by prefix and key alone. It cannot be that of a shorter limit."""
-    with FakeBlockingClient() as client:
-        for key in ("anna", "bob"):
-            client.increment(f"a/{key}", used, ttl=40)
-        limit = limit_of(client, limit=3)
-        assert [limit.take("anna") for _ in range(4 - used)] == [(True, 0, 0), (False, 0, 40)][used - 2 :]
-        assert limit_of(client, per=30).take("anna")
-        limit.reset("bob")
-        assert limit.take("bob") == (True, 2, 0)
-        client.advance(40_001)
-        assert limit.take("anna") == (True, 2, 0)
-
-
 @pytest.mark.parametrize("fail_open", [False, True])
 def test_a_limit_that_is_reached_refuses_also_after_an_attempt_in_doubt(fail_open):
     """The leader has changed during the call, and the repeat has found the counter full."""
@@ -85,3 +70,12 @@ def test_a_limit_that_is_reached_refuses_also_after_an_attempt_in_doubt(fail_ope
         client.fail_next("increment", error(Reason.CONDITION_FAILED, "full", outcome=Outcome.UNKNOWN))
 
         assert limit.take() == (False, 0, 60)
+
+
+def test_a_running_window_goes_on_under_the_name_that_the_latest_release_gives_it():
+    with FakeBlockingClient() as client:
+        client.put("login/anna#578f63f57cb36b1d", "4", ttl=30)
+        logins = BlockingRateLimit(client, prefix="login/", limit=5, per=60)
+
+        assert logins.take("anna") == (True, 0, 0.0)
+        assert logins.take("anna") == (False, 0, 30.0)
