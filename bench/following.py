@@ -47,7 +47,7 @@ class Setup:
         self.database.execute(f"VACUUM ANALYZE {name}")
 
     def run(self, *words):
-        command = [sys.executable, "-m", "holdfast.cli", *words, "--endpoints", self.endpoints]
+        command = [sys.executable, "-m", "holdfast_cli", *words, "--endpoints", self.endpoints]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
 
     def create_namespace(self):

@@ -46,7 +46,7 @@ class Side:
         stack.callback(worker.kill)
         asyncio.run(worker.ready())
         for words in ("namespace create fleet --hashed --noevict --shards 3", "mqtt create -n fleet"):
-            command = [sys.executable, "-m", "holdfast.cli", *words.split()]
+            command = [sys.executable, "-m", "holdfast_cli", *words.split()]
             subprocess.run(command, env=environment, check=True, capture_output=True)
         self._meter, self._numbers = (
             CpuMeter(self._cluster.pids() | {"worker": worker.pid}),

@@ -17,7 +17,6 @@ from typing import Any
 import click
 import holdfast
 from click.shell_completion import CompletionItem
-from holdfast._shared.distribution import conflict
 
 from holdfast_cli import completion, context, failures
 from holdfast_cli.access import auth, history, role, token, user
@@ -31,7 +30,6 @@ from holdfast_cli.commands import (
     CommandGroup,
     InterruptedCommandError,
     cluster_options,
-    note,
 )
 from holdfast_cli.consumers import command as consumer
 from holdfast_cli.data import delete, get, keys, load, sample_settings, scan, txn, watch
@@ -189,8 +187,6 @@ class Root(CommandGroup):
 def _print_version(ctx: click.Context, _option: click.Parameter, requested: bool) -> None:
     if requested and not ctx.resilient_parsing:
         click.echo(f"holdfast, version {holdfast.__version__}")
-        if warning := conflict():
-            note(f"warning: {warning}")
         ctx.exit()
 
 

@@ -84,7 +84,7 @@ def main() -> None:
         for name in ("without a cache", "with Holdfast, empty at first"):
             if runs:
                 dev = started(
-                    "holdfast.cli",
+                    "holdfast_cli",
                     "dev",
                     "--data",
                     f"{folder}/nodes",

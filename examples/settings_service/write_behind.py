@@ -26,7 +26,7 @@ REPORT_EVERY_S = 1.0
 def holdfast(command: str) -> None:
     """Runs a `holdfast` command, and prints the command and its output."""
     print(f"$ holdfast {command}", flush=True)
-    words = [sys.executable, "-m", "holdfast.cli", *shlex.split(command)]
+    words = [sys.executable, "-m", "holdfast_cli", *shlex.split(command)]
     completed = subprocess.run(
         words, check=False, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
     )
@@ -129,7 +129,7 @@ def main() -> int:
             asyncio.run(without(Fleet(port, options.devices), database))
 
         print("\n== The same with write-behind. `holdfast dev` runs a cluster, and a worker for the job.")
-        dev = started("holdfast.cli", "dev", "--data", folder, "--base-port", options.base_port, "-o", "json")
+        dev = started("holdfast_cli", "dev", "--data", folder, "--base-port", options.base_port, "-o", "json")
         endpoints = os.environ["HOLDFAST_ENDPOINTS"] = json.loads(stack.enter_context(dev))["nodes"][0][
             "address"
         ]

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple, Self
 
 from tests import warm
 
-COMMAND = (sys.executable, "-m", "holdfast.cli")
+COMMAND = (sys.executable, "-m", "holdfast_cli")
 WITHIN_S = 60
 _CONTROLS = re.compile(r"\x1b\[[0-9;?]*[a-zA-Z]")
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from holdfast_chaos.cluster import layout
 
-CLI = [sys.executable, "-m", "holdfast.cli"]
+CLI = [sys.executable, "-m", "holdfast_cli"]
 START_WITHIN_S = 60
 STOP_WITHIN_S = 30
 HTTP_ABOVE = 100

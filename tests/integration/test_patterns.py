@@ -106,7 +106,7 @@ def test_warming_continues_after_a_kill_and_spares_newer_values(cluster, client,
     client.put("d/299", '"newer"', ttl=600)
     query, state = "SELECT id, name || ':a 5%' AS name FROM devices;", tmp_path / "state"
     words = ["warm", "--database", url, "--query", query, "--prefix", "d/", "--ttl", "10m", "--state", state]
-    words = [sys.executable, "-m", "holdfast.cli", *words, "--endpoints", cluster.endpoints, "-o", "json"]
+    words = [sys.executable, "-m", "holdfast_cli", *words, "--endpoints", cluster.endpoints, "-o", "json"]
     with subprocess.Popen([*words, "--rate", "2"]) as first:
         eventually(lambda: state.exists() or first.poll(), "progress")
         first.kill()

@@ -77,7 +77,7 @@ def test_every_command_can_be_stopped_as_process_1() -> None:
     if not _is_process_one_possible():
         pytest.skip("no PID namespaces here")
     (nobody,) = free_ports(1)
-    command = ["unshare", "-pf", sys.executable, "-m", "holdfast.cli", "get", "k", "--timeout", "60s"]
+    command = ["unshare", "-pf", sys.executable, "-m", "holdfast_cli", "get", "k", "--timeout", "60s"]
     with subprocess.Popen([*command, "--endpoints", f"127.0.0.1:{nobody}"]) as process:
         eventually(lambda: _catches(_last_child(process.pid), signal.SIGTERM), "a handler")
         os.kill(_last_child(process.pid), signal.SIGTERM)
@@ -88,7 +88,7 @@ def test_every_command_can_be_stopped_as_process_1() -> None:
 def test_ctrl_c_while_a_cluster_starts_leaves_no_process(tmp_path: Path) -> None:
     """`holdfast dev` stops as after a complete start, and so do its nodes."""
     base = free_base_port()
-    command = [sys.executable, "-m", "holdfast.cli", "dev", "--data", str(tmp_path / "dev")]
+    command = [sys.executable, "-m", "holdfast_cli", "dev", "--data", str(tmp_path / "dev")]
     with subprocess.Popen(
         [*command, "--base-port", str(base)], stderr=subprocess.PIPE, text=True, start_new_session=True
     ) as process:

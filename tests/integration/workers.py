@@ -21,7 +21,7 @@ def worker(cluster):
     words = ["worker", "--endpoints", cluster.endpoints, "--tls-ca", cluster.tls.ca]
     words += ["--tls-cert", cluster.tls.cert, "--tls-key", cluster.tls.key]
     environment = {**os.environ, "HOLDFAST_TOKEN": cluster.owner}
-    command = [sys.executable, "-m", "holdfast.cli", *words]
+    command = [sys.executable, "-m", "holdfast_cli", *words]
     with warm.Popen(command, imports=warm.WORKER, env=environment) as process:
         try:
             yield

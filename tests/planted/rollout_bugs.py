@@ -157,7 +157,7 @@ def broken_rules(name: str) -> set[str]:
         out = Path(folder, "run")
         command = [sys.executable, "-m", "holdfast_chaos", "rollout", "--bad=500", "--good=3000"]
         command += [f"--out={out}", f"--program=tests.planted {name} holdfast_node"]
-        command += [f"--worker-program=tests.planted {name} holdfast.cli"]
+        command += [f"--worker-program=tests.planted {name} holdfast_cli"]
         subprocess.run(command, check=False, stdout=subprocess.DEVNULL)
         (result,) = json.loads((out / "verdict.json").read_text())["checkers"]
     return {finding["rule"] for finding in result["findings"]} - {"run", "too little", "gap"}

@@ -33,7 +33,7 @@ HOMES = ("holdfast.errors", "holdfast.types", "holdfast.client", "holdfast.block
 """They define the names of `holdfast`, which programs may also import from there. The rest is internal."""
 IN_SIGNATURES = {"holdfast.shardmap": "Shard", "holdfast.units": "Units"}
 """The types of `HoldfastError.shard` and `Mark.units`. Programs only read their fields."""
-INTERNAL_MODULES = ("holdfast.keys", "holdfast.token", "holdfast.v1", "holdfast.cli")
+INTERNAL_MODULES = ("holdfast.keys", "holdfast.token", "holdfast.v1")
 INTERNAL_MEMBERS = {
     "Watch": (
         "drop_foreign", "events_in", "fail", "feed", "given", "given_point", "is_full", "keys", "over",

@@ -51,7 +51,7 @@ def _job_options(function: Callable[..., None]) -> Callable[..., None]:
         ),
         click.option(
             "--worker-program",
-            default="holdfast.cli",
+            default="holdfast_cli",
             help="The program that runs a worker, as the arguments after `python -m`.",
         ),
         click.option(
@@ -236,7 +236,7 @@ def rollout_command(out: Path | None, program: str, worker_program: str, **facts
       # Run with 10 000 and 100 000 devices
       python -m holdfast_chaos rollout
       # Run with fewer devices, and a planted bug in the workers
-      python -m holdfast_chaos rollout --good 1000 --worker-program "tests.planted NAME holdfast.cli"
+      python -m holdfast_chaos rollout --good 1000 --worker-program "tests.planted NAME holdfast_cli"
     """  # noqa: D301 - \b is click's, not Python's
     folder = new_folder(out)
     seen = _run_fleet(rollout_run.run, rollout_run.Options(**facts), folder, program, worker_program)
@@ -297,7 +297,7 @@ def _wave_options(name: str, seeds: int) -> Callable[[Callable[..., None]], Call
             help="The program that runs a node, as the arguments after `python -m`.",
         ),
         click.option(
-            "--worker-program", default="holdfast.cli",
+            "--worker-program", default="holdfast_cli",
             help="The program that runs a worker, as the arguments after `python -m`.",
         ),
     )  # fmt: skip
@@ -345,7 +345,7 @@ def follow_command(seeds: int, first_seed: int, out: Path, program: str, worker_
       # Run 100 seeds; run the command again to continue
       python -m holdfast_chaos follow
       # Run with a planted bug in the workers
-      python -m holdfast_chaos follow --seeds 10 --worker-program "tests.planted follow-cursor holdfast.cli"
+      python -m holdfast_chaos follow --seeds 10 --worker-program "tests.planted follow-cursor holdfast_cli"
     """  # noqa: D301 - \b is click's, not Python's
     _prepare_for_postgresql()
     from holdfast_chaos.following import judge, run

@@ -24,7 +24,7 @@ async def run_cli(*words: str) -> tuple[int, bytes]:
 
     It runs in a thread: uvloop would start it by fork, and gRPC's fork handlers may never return.
     """
-    command = (sys.executable, "-m", "holdfast.cli", *words)
+    command = (sys.executable, "-m", "holdfast_cli", *words)
     ended = await asyncio.to_thread(subprocess.run, command, check=False, capture_output=True)
     return ended.returncode, ended.stdout if ended.returncode == 0 else ended.stdout + ended.stderr
 
@@ -36,7 +36,7 @@ async def checked_cli(
     cwd: Path | None = None,
 ) -> subprocess.CompletedProcess[str]:
     """Runs a command that must succeed, in a network namespace if one is given. Raises CommandFailedError."""
-    command = (*launcher(namespace), sys.executable, "-m", "holdfast.cli", *words)
+    command = (*launcher(namespace), sys.executable, "-m", "holdfast_cli", *words)
     variables, shown = {**os.environ, **(environment or {})}, f"`holdfast {' '.join(words)}`"
     try:
         ended = await asyncio.to_thread(

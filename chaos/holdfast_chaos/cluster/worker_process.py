@@ -10,7 +10,7 @@ from typing import Final
 from holdfast_chaos.cluster import layout
 from holdfast_chaos.cluster.node_process import NodeProcess
 
-PLAIN_COMMAND: Final = ("-m", "holdfast.cli")
+PLAIN_COMMAND: Final = ("-m", "holdfast_cli")
 """The Python arguments that run the ordinary command line, as users do."""
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import importlib.util
 from typing import Final
 
-from holdfast._shared.distribution import conflict, install_command
+from holdfast._shared.distribution import install_command
 from holdfast_raft.platform import operating_system
 
-from holdfast_cli.commands import CommandError, note
+from holdfast_cli.commands import CommandError
 
 MODULES: Final = (
     "pysyncobj",
@@ -26,12 +26,10 @@ MODULES: Final = (
 
 
 def check() -> None:
-    """Raises CommandError if no node can run here, and warns about a conflicting package."""
+    """Raises CommandError if no node can run here."""
     check_system()
     if any(importlib.util.find_spec(name) is None for name in MODULES):
         raise CommandError(f"the server is not installed: {install_command('server')}")
-    if warning := conflict():
-        note(f"warning: {warning}")
 
 
 def check_system() -> None:
