@@ -21,18 +21,15 @@ if TYPE_CHECKING:
 
 __all__ = [
     "access_pb2",
-    "admin_cordons",
     "admin_failures",
     "asyncio",
     "backup_pb2",
     "cache_pb2",
     "cluster_pb2",
     "connection",
-    "cordons",
     "endpoint_syntax",
     "identity",
     "load_on_use",
-    "older_nodes",
     "on_use",
     "placement_pb2",
     "polling",
@@ -80,12 +77,10 @@ class _SdkModule:
 if TYPE_CHECKING:
     import asyncio
 
-    from holdfast._admin import connection, identity, older_nodes, polling, recovery, survey
-    from holdfast._admin import cordons as admin_cordons
+    from holdfast._admin import connection, identity, polling, recovery, survey
     from holdfast._admin import failures as admin_failures
     from holdfast._shared.network import endpoints as endpoint_syntax
     from holdfast._shared.protocol import shard_messages
-    from holdfast._shared.status import cordons
     from holdfast.v1 import (
         access_pb2,
         backup_pb2,
@@ -97,13 +92,10 @@ if TYPE_CHECKING:
     )
 else:
     asyncio = on_use("asyncio")
-    admin_cordons = _SdkModule("_admin.cordons")
     admin_failures = _SdkModule("_admin.failures")
     connection = _SdkModule("_admin.connection")
-    cordons = _SdkModule("_shared.status.cordons")
     endpoint_syntax = _SdkModule("_shared.network.endpoints")
     identity = _SdkModule("_admin.identity")
-    older_nodes = _SdkModule("_admin.older_nodes")
     polling = _SdkModule("_admin.polling")
     recovery = _SdkModule("_admin.recovery")
     survey = _SdkModule("_admin.survey")

@@ -43,7 +43,7 @@ from holdfast.types import WatchPoint
 from holdfast.units import EVERYWHERE
 from holdfast.watch import Watch, WatchPart
 
-MESSAGE_TIMEOUT_S: Final = 16.0  # three missed progress points; for nodes that answer no pings
+MESSAGE_TIMEOUT_S: Final = 16.0  # three missed progress points
 PROBE_AFTER_S: Final = 0.9  # probe a node that has sent nothing on any stream for this long
 MAJORITY_S: Final = 3.0
 """How long a part looks for a current snapshot. A node that has failed is dialled again within that time."""
@@ -171,7 +171,7 @@ class WatchSubscriptions:
         """
         router, streams, now = self._session.router, self._session.streams, self._loop.time()
         node = router.next_replica(shard, now, part.tried)
-        if node in router.ready or not router.forwarders:
+        if node in router.ready or not router.ready:
             return node
         streams.connect(router.unconnected([shard], now))
         if not router.has_ready_replica(shard):
@@ -208,11 +208,10 @@ class WatchSubscriptions:
             return
         if response.probe and part.point is not None:
             part.proven_ms = max(part.proven_ms, response.probe - response.age_ms)
-        stream.can_prove |= response.feature_level >= wire.COLUMNS_LEVEL
         point = None
         if response.HasField("point"):
             received, token = response.point, self._session.token
-            incarnation = received.incarnation or token.incarnation
+            incarnation = received.incarnation
             point = WatchPoint(received.group, received.revision, b"", b"", token.cluster_id, incarnation)
             if part.point is not None and other_origin(
                 part.point.cluster_id, part.point.incarnation, token.cluster_id, incarnation
@@ -419,7 +418,6 @@ class WatchStream:
         self._parts: dict[int, WatchPart] = {}  # by the number of the subscription
         self._numbers: dict[WatchPart, int] = {}
         self._last_number = 0
-        self.can_prove = False
         self._first_probed_ms: dict[WatchPart, float] = {}
         self._heard_at = 0.0
         self._probe_timer: asyncio.TimerHandle | None = None
@@ -463,7 +461,7 @@ class WatchStream:
 
         Returns the parts that have had no such proof on this stream for `timeout_ms`.
         """
-        if not (self.can_prove and self._parts and self._requests.empty()):
+        if not (self._parts and self._requests.empty()):
             return []
         self._requests.put_nowait(wire.watch_probe(int(now_ms)))
         first_probed = self._first_probed_ms

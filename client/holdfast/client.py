@@ -310,8 +310,7 @@ class Client:
         """
         check_put_conditions(if_revision, False, False)
         self._home.check()
-        await self._backend.wait_for_cluster(self._timeout(timeout_s))
-        kind = wire.delete(if_revision, False, removes=self._backend.has_queues)
+        kind = wire.delete(if_revision, False, removes=True)
         result = await self._write(key, kind, timeout_s)
         return DeleteResult(result.revision, result.deleted, None)
 

@@ -204,7 +204,7 @@ class TlsError(InvalidError):
 
 
 class MethodNotSupportedError(InvalidError):
-    """A node runs a release without this method, or the upgrade is not finalized. `field` is "method"."""
+    """The cluster is too old for this client or method, or its upgrade is unfinished. `field` is "method"."""
 
 
 class InvalidTypeError(InvalidError, TypeError):
@@ -306,7 +306,7 @@ def error(
     """Creates the error whose class fits the reason and the outcome."""
     kind: type[HoldfastError]
     kind = UnknownOutcomeError if outcome is Outcome.UNKNOWN else _BY_REASON.get(reason, RefusedError)
-    if kind is InvalidError and field == "method":  # this is how nodes of all releases send it
+    if kind is InvalidError and field == "method":
         kind = MethodNotSupportedError
     return kind(
         reason,

@@ -109,7 +109,7 @@ class Injection(NamedTuple):
 class FakeBackend:
     """Executes the operations of a `FakeClient` on a `FakeStore`."""
 
-    has_queues, may_lack_news = True, False
+    may_lack_news = False
 
     def __init__(self, now_ms: int, namespace: str, *, evicts: bool = False) -> None:
         self._namespace = namespace

@@ -31,7 +31,7 @@ __all__ = [
 ENTRIES_MAX = 1024  # a frame carries the token; 1024 entries of two short keys are about 64 KiB
 
 FIRST_INCARNATION = 1
-"""The incarnation of a cluster created at feature level 0. An upgrade keeps it, so tokens stay valid."""
+"""The incarnation of a cluster that was created without one. Upgrades keep it, so its tokens stay valid."""
 
 
 class BadTokenError(ValueError):

@@ -1,7 +1,8 @@
-"""Today's SDK and command line, when the cluster has only a node of a release."""
+"""Today's SDK and command line, at real clusters below the floor."""
 
 from __future__ import annotations
 
+import re
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -9,6 +10,7 @@ from pathlib import Path
 import holdfast
 import holdfast.admin
 import pytest
+from holdfast._shared.floor import CURE, LEVEL_MIN, RELEASE_MIN
 from holdfast.v1.placement_pb2 import ListNodesRequest
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 
@@ -17,68 +19,26 @@ from tests.integration.secured_cluster import command
 from tests.release import released
 from tests.release.stored_cluster import WITHIN_S
 
-RELEASE = "0.2.0"
-
 pytestmark = pytest.mark.slow
 
 
-def test_the_sdk_sends_no_option_that_the_release_would_ignore(tmp_path: Path) -> None:
-    """No node of today is there to refuse it."""
-    released.require(RELEASE)
-    environment = released.environment(RELEASE)
-    with closing(ProcessCluster(tmp_path, nodes=1, environment=environment)) as cluster:
+def test_a_release_that_is_not_finalized_is_refused_until_the_command_finalizes_it(tmp_path: Path) -> None:
+    released.require(RELEASE_MIN)
+    environment = released.environment(RELEASE_MIN)
+    unfinalized = f"initial_level = {LEVEL_MIN - 1}"
+    with closing(ProcessCluster(tmp_path, nodes=1, environment=environment, extra=unfinalized)) as cluster:
         cluster.start(init=True)
-        command(cluster, "namespace create fleet --noevict")
-        with holdfast.connect_blocking(cluster.endpoints, namespace="fleet", timeout_s=WITHIN_S) as client:
-            for option in ({"if_version": 7}, {"resend": True}, {"replace": ["desired/wifi"]}):
-                with pytest.raises(holdfast.InvalidError, match="needs feature level 4"):
-                    client.devices.update("lamp", {"wifi": {}}, **option)
-            assert client.devices.update("lamp", {"wifi": {}}).changed is None
-        assert command(cluster, "device set lamp mode=eco -n fleet")["changed"] is None
-        assert command(cluster, "device list --count -n fleet") == {"count": 1}
+        _assert_refused(cluster, LEVEL_MIN - 1)
+
+        assert command(cluster, "cluster upgrade")["brings"]
+        assert command(cluster, "cluster upgrade --finalize")["active_level"] == LEVEL_MIN
+
+        eventually(partial(_is_accepted, cluster), "the node has learned of the finalization")
+        command(cluster, "put k v")
 
 
-def test_the_command_and_the_sdk_look_for_jobs_if_the_node_does_not(tmp_path: Path) -> None:
-    """A node of 0.3.0 would delete both namespaces."""
-    released.require("0.3.0")
-    environment = released.environment("0.3.0")
-    with closing(ProcessCluster(tmp_path, nodes=1, environment=environment)) as cluster:
-        cluster.start(init=True)
-        command(cluster, "namespace create fleet --noevict")
-        with holdfast.connect_blocking(cluster.endpoints, namespace="fleet", timeout_s=WITHIN_S) as client:
-            client.rollouts.start("wifi", {"password": "secret"}, prefix="lamp", standing=True)
-        for name in ("fleet", "holdfast.jobs"):
-            refused = command(cluster, f"namespace delete {name} --confirm {name}", 3)
-            assert "`holdfast job delete fleet/wifi --confirm wifi`" in refused["error"]
-            with (
-                holdfast.admin.connect_blocking(cluster.endpoints, timeout_s=WITHIN_S) as admin,
-                pytest.raises(holdfast.ConditionFailedError, match="fleet/wifi"),
-            ):
-                admin.delete_namespace(name)
-        command(cluster, "job delete fleet/wifi --confirm wifi")
-        command(cluster, "namespace delete fleet --confirm fleet")
-
-
-def test_the_admin_client_changes_nothing_if_a_setting_would_be_ignored(tmp_path: Path) -> None:
-    """A node of 0.1.0 knows neither limits nor policies of eviction."""
-    released.require("0.1.0")
-    environment = released.environment("0.1.0")
-    with closing(ProcessCluster(tmp_path, nodes=1, environment=environment)) as cluster:
-        cluster.start(init=True)
-        with holdfast.admin.connect_blocking(cluster.endpoints, timeout_s=WITHIN_S) as admin:
-            admin.create_namespace("old", eviction="noevict")
-            for limits, eviction in ((holdfast.admin.Limits(keys=1000), None), (None, "lru")):
-                with pytest.raises(holdfast.InvalidError, match="older release"):
-                    admin.create_namespace("new", limits=limits, eviction=eviction)
-                with pytest.raises(holdfast.InvalidError, match="older release"):
-                    admin.change_namespace("old", limits=limits, eviction=eviction, strict_ttl=True)
-            assert admin.get_namespace("new") is None
-            old = admin.change_namespace("old", limits=holdfast.admin.Limits())
-            assert (old.eviction, old.strict_ttl) == ("noevict", False)
-
-
-def test_clusters_of_the_first_release_are_told_apart_although_they_share_a_name(tmp_path: Path) -> None:
-    """Their nodes name no incarnation."""
+def test_clusters_of_the_first_release_work_after_a_full_stop_and_are_told_apart(tmp_path: Path) -> None:
+    """They share their name and their incarnation."""
     released.require("0.1.0")
     environment = released.environment("0.1.0")
     with (
@@ -87,12 +47,34 @@ def test_clusters_of_the_first_release_are_told_apart_although_they_share_a_name
     ):
         for cluster in (own, other):
             cluster.start(init=True)
+            _assert_refused(cluster, 0)
+            for node in cluster.nodes.values():
+                node.stop()
+            del cluster.environment["PYTHONPATH"]
+            cluster.start()
             eventually(partial(_has_directory_ids, cluster), "the nodes have reported")
 
         refused = command(own, f"namespace create shop --endpoints {own.address(1)},{other.address(1)}", 3)
 
         assert "lead to two clusters" in refused["error"]
         command(own, "namespace create shop")
+
+
+def _assert_refused(cluster: ProcessCluster, level: int) -> None:
+    message = f"is too old for this client (feature level {level}): {CURE}"
+    for connect in (holdfast.connect_blocking, holdfast.admin.connect_blocking):
+        with pytest.raises(holdfast.MethodNotSupportedError, match=re.escape(message)):
+            connect(cluster.endpoints, timeout_s=WITHIN_S)
+    for line in ("put k v", "namespace create shop", "cluster status"):
+        assert message in command(cluster, line, 3)["error"]
+
+
+def _is_accepted(cluster: ProcessCluster) -> bool:
+    try:
+        holdfast.connect_blocking(cluster.endpoints, timeout_s=WITHIN_S).close()
+    except holdfast.MethodNotSupportedError:
+        return False
+    return True
 
 
 def _has_directory_ids(cluster: ProcessCluster) -> bool:

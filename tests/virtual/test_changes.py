@@ -234,30 +234,6 @@ async def test_the_copy_of_one_large_shard_is_divided_and_has_each_key_once(clus
     assert sorted(copied) == keys
 
 
-@with_cluster(1, settings="initial_level = 3")
-async def test_below_their_feature_level_all_uses_of_queues_name_the_upgrade(cluster):
-    """No refused write has an effect. After the upgrade, the same channel can use them."""
-    stubs = cluster.stubs(1)
-    key, step = {"key": b"k"}, {"key": b"k", "delete": {"removes": True}}
-    await stubs.put("k", "v")
-    calls = [
-        (stubs.cache.Put, cache_pb2.PutRequest(key=key, put={"cached": True})),
-        (stubs.cache.Delete, cache_pb2.DeleteRequest(key=key, delete={"removes": True})),
-        (stubs.cache.Txn, cache_pb2.TxnRequest(txn={"then": [step]})),
-        (stubs.changes.Take, pb.ChangesTakeRequest(consumer="c")),
-        (stubs.changes.Wait, pb.ChangesWaitRequest(key=b"k")),
-    ]
-    for method, request in calls:
-        assert "cluster upgrade" in (await error_of(method(request))).message
-    assert "upgrade" in (await error_of(consuming(cluster, "default"))).message
-    assert (await stubs.get("k")).item.value == b"v"
-
-    await cluster.hear_of(1)
-    await cluster.ask("FinalizeUpgrade")
-    consumer = await consuming(cluster, "default")
-    assert not seen(await consumer.take())
-
-
 @with_cluster()
 async def test_a_change_does_not_succeed_while_a_shard_lacks_it(cluster):
     """That shard could acknowledge writes before it learns of the consumer, or evict after `noevict`."""

@@ -6,9 +6,8 @@ import asyncio
 
 import pytest
 from holdfast._admin.connection import Connection
-from holdfast._admin.cordons import request_cordon
 from holdfast._shared.hosts import host_of
-from holdfast.errors import HoldfastError, MethodNotSupportedError, Reason
+from holdfast.errors import HoldfastError
 from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.placement.cluster import PLACEMENT_GROUP
 
@@ -19,18 +18,13 @@ pytestmark = pytest.mark.slow
 GRANTED = "granted"
 
 
-class OlderConnection(Connection):
-    async def cordon_host(self, _request):
-        raise MethodNotSupportedError(Reason.INVALID, "release 0.5.0 has no CordonHost")
-
-
-async def cordon(cluster, number, kind=Connection, timeout_s=10, **fields):
+async def cordon(cluster, number, timeout_s=10, **fields):
     """Returns GRANTED, or the text of the error."""
     address = cluster.nodes[number].address
     request = pb.CordonHostRequest(**{"host": host_of(address), "cordon_ms": 600_000} | fields)
-    async with kind([address], timeout_s) as admin:
+    async with Connection([address], timeout_s) as admin:
         try:
-            await request_cordon(admin, request)
+            await admin.cordon_host(request)
         except HoldfastError as error:
             return error.message
     return GRANTED
@@ -63,21 +57,6 @@ async def test_hosts_that_share_no_shard_stop_together(cluster):
     await cluster.join()
 
     assert await asyncio.gather(cordon(cluster, 1), cordon(cluster, 4)) == [GRANTED] * 2
-
-
-@pytest.mark.parametrize("first", [Connection, OlderConnection])
-@with_cluster()
-async def test_two_hosts_never_win_during_an_upgrade(cluster, first):
-    await cluster.hear_of(1)
-    for _ in range(5):
-        kinds = enumerate((first, OlderConnection, OlderConnection), 1)
-        results = await asyncio.gather(*(cordon(cluster, number, kind) for number, kind in kinds))
-
-        winners = [number for number, result in enumerate(results, 1) if result == GRANTED]
-        assert len(winners) <= 1
-        assert await cordoned(cluster) == winners
-        await uncordon_all(cluster)
-    assert await cordon(cluster, 1, OlderConnection) == GRANTED
 
 
 @with_cluster()

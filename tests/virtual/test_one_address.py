@@ -17,7 +17,6 @@ from holdfast.types import Outcome
 from holdfast_chaos.cluster.links import CLIENTS, between
 from holdfast_cli.backup.sources import Sources
 from holdfast_node.rpc.cache.relay import Relay
-from holdfast_node.rpc.cache.stream import CacheStream
 from holdfast_node.shard.shard import Shard
 
 from tests.virtual.one_address import cut_off, load_balancer, tunnel_to
@@ -29,18 +28,6 @@ pytestmark = pytest.mark.slow
 
 def forwarded_frames():
     return patch.object(Relay, "start", autospec=True, side_effect=Relay.start)
-
-
-def as_release_0_4_0():
-    """Nodes do not offer to forward."""
-    welcome = CacheStream._welcome
-
-    def without_forwards(*arguments):
-        found = welcome(*arguments)
-        found.forwards = False
-        return found
-
-    return patch.object(CacheStream, "_welcome", without_forwards)
 
 
 async def taken(watch, count):
@@ -154,16 +141,6 @@ async def test_nothing_is_forwarded_to_a_leader_that_has_just_frozen(cluster):
     with paused(cluster.nodes[await cluster.leader()]), forwarded_frames() as frames:
         await client.put("k", "w")
     assert not frames.called
-
-
-@pytest.mark.parametrize("timeout_s", [0.5, 3])
-@with_cluster()
-async def test_without_forwarding_the_error_names_the_leader_that_cannot_be_reached(cluster, timeout_s):
-    leader, follower = cluster.nodes[await cluster.leader()], await cluster.follower()
-    with as_release_0_4_0():
-        client = await cluster.client(endpoints=tunnel_to(cluster, follower))
-    with pytest.raises(holdfast.RefusedError, match=f"{leader.address} cannot be reached"):
-        await client.put("k", "v", timeout_s=timeout_s)
 
 
 @pytest.mark.parametrize("is_hashed", [False, True])

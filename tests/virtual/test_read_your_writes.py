@@ -43,7 +43,6 @@ async def test_an_event_of_a_watch_is_in_the_token_when_it_is_shown(cluster):
 
 @with_cluster()
 async def test_an_event_without_a_token_makes_the_next_read_linearizable(cluster):
-    """Nodes of release 0.4.0 ignore `with_token`."""
     writer, reader = await cluster.client(), await cluster.client()
     await writer.put("k", "v")
     start = wire.watch_start

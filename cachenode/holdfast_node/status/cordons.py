@@ -1,4 +1,4 @@
-"""Checks cordons on the placement leader. The rules are in holdfast/_shared/status/cordons.py."""
+"""Checks cordons on the placement leader. The rules are in cordon_rules.py."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import asyncio
 from dataclasses import dataclass
 from typing import Any, Final
 
-from holdfast._shared.status.cordons import Layout, cordon_host, planned_groups, stop_warnings
 from holdfast._shared.status.overview import NodeReplica, Overview
 from holdfast.errors import HoldfastError
 from holdfast.v1 import placement_pb2 as pb
@@ -24,6 +23,7 @@ from holdfast_node.rpc.placement.convert import CORDON_MS_MAX, node_fields, plan
 from holdfast_node.rpc.placement.leader import Leading
 from holdfast_node.rpc.placement.service import PlacementService
 from holdfast_node.status.cluster_view import Report
+from holdfast_node.status.cordon_rules import Layout, cordon_host, planned_groups, stop_warnings
 
 SURVEY_TIMEOUT_S: Final = 2.0
 _SURVEY: Final = pb.ListReplicasRequest(digests=pb.ListReplicasRequest.DIGESTS_OMITTED, for_status=True)

@@ -85,7 +85,7 @@ def register(root: click.Group) -> None:
 def _id(text: str) -> str:
     """Returns the token id, given either an id or a whole token.
 
-    A whole token must not be sent, because older nodes would record its secret in their audit log.
+    Only the id is sent, so that the secret stays on this machine.
     """
     return text.strip().removeprefix("holdfast_").partition("_")[0] or " "
 

@@ -21,7 +21,7 @@ from holdfast_cli.admin.overview import (
 from holdfast_cli.admin.plan_output import plan_fields
 from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import Options, cluster_options, command_group, subcommand
-from holdfast_cli.lazy import admin_failures, asyncio, survey
+from holdfast_cli.lazy import asyncio, survey
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import Columns, Fields, count_text, print_notes, print_rows, size_text, warn
 from holdfast_cli.setup import bootstrap, prepare
@@ -142,13 +142,8 @@ def _content_text(rows: list[Fields]) -> str:
 
 
 async def _running_plans(admin: Connection) -> tuple[list[Plan] | None, str]:
-    """Returns the running plans, or None and a message that says why they are unknown.
-
-    The message is empty on success, and also if the server is too old to have plans.
-    """
+    """Returns the running plans, or None and a message that says why they are unknown."""
     try:
         return list((await admin.list_plans(pb.ListPlansRequest(limit=PLANS_MAX))).plans), ""
-    except admin_failures.UnsupportedError:
-        return None, ""
     except HoldfastError as error:
         return None, f"running plans are not known: {error}"

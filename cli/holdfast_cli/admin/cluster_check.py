@@ -76,7 +76,7 @@ def _texts(problems: Iterable[Problem]) -> list[str]:
 async def _planner_problems(admin: Connection, overview: Overview) -> list[str]:
     """Returns messages about overdue plans and imbalance that the planner should have removed.
 
-    The checks are skipped if the placement group does not respond or is too old to have a planner.
+    The checks are skipped if the placement group does not respond.
     """
     try:
         running = (await admin.list_plans(pb.ListPlansRequest(limit=PLANS_MAX))).plans

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import click
-from holdfast._shared.hosts import host_of, is_named
+from holdfast._shared.hosts import host_of
 
 from holdfast_cli.admin import hosts
 from holdfast_cli.calls import call_admin
@@ -59,20 +59,13 @@ def _lasted(event: Fields) -> str | None:
 async def _list_host_events(admin: Connection, request: ListEventsRequest) -> ListEventsResponse:
     """Lists the events about the nodes of `request.host`.
 
-    A host that has been removed is known only from its events. The response is filtered here because a 0.4.0
-    node returns the events of all hosts.
+    A host that has been removed is known only from its events, so only a host without any can be unknown.
     """
-    nodes, _ = await survey.nodes(admin)
-    addresses = {node.id: node.address for node in nodes}
     answer = await admin.list_events(request)
-    for event in answer.events:
-        event.address = event.address or addresses.get(event.node, "")
-    own = [event for event in answer.events if is_named(request.host, event.address)]
-    if not own:
+    if not answer.events:
+        nodes, _ = await survey.nodes(admin)
         hosts.named(request.host, nodes)  # refuses an unknown host
-    return cluster_pb2.ListEventsResponse(
-        events=own, missing_nodes=answer.missing_nodes, now_ms=answer.now_ms, has_more=answer.has_more
-    )
+    return answer
 
 
 @click.option(

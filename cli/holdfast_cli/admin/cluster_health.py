@@ -1,7 +1,7 @@
 """`holdfast cluster health`: reports problems and what to do about them.
 
 The command checks nodes and leaders itself, as a node does for Cluster.GetStatus. It therefore sees both
-sides of a network partition, as well as nodes of earlier releases. All other findings come from a node.
+sides of a network partition. All other findings come from a node.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import click
-from holdfast._shared.status.advice import CRITICAL, NOTICE, WARNING, advice_for, rank_of, severity_of
+from holdfast._shared.status.advice import CRITICAL, WARNING, advice_for, rank_of, severity_of
 from holdfast._shared.status.overview import Overview, word
 from holdfast._shared.status.problems import FOUND_KINDS, Problem, find_problems
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import EXIT_ERROR, Options, cluster_options, note
-from holdfast_cli.lazy import admin_failures, asyncio, cluster_pb2, survey
+from holdfast_cli.lazy import asyncio, cluster_pb2, survey
 from holdfast_cli.output import Fields, count_text, print_json, warn
 
 if TYPE_CHECKING:
@@ -102,11 +102,9 @@ async def node_findings(admin: Connection) -> list[Fields]:
     """
     try:
         return list(map(_finding_fields, (await admin.get_status(cluster_pb2.GetStatusRequest())).findings))
-    except admin_failures.UnsupportedError:
-        severity, why = NOTICE, "the node that was asked runs an earlier release"
     except HoldfastError as error:
-        severity, why = CRITICAL, str(error)
-    return [_fields(Problem("unchecked", f"only nodes and shards were checked: {why}"), severity, "", more=0)]
+        problem = Problem("unchecked", f"only nodes and shards were checked: {error}")
+        return [_fields(problem, CRITICAL, "", more=0)]
 
 
 def further_findings(findings: list[Fields], overview: Overview) -> Iterator[Fields]:

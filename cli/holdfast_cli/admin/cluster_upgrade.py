@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import click
+from holdfast._shared.floor import LEVEL_MIN
 
 from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import Options, cluster_options, note
@@ -77,6 +78,8 @@ def _new_features(upgrade: Upgrade) -> list[str]:
     """
     from holdfast_node.feature_levels import FEATURES, LEVEL_MAX  # keeps the server out of --help
 
+    if upgrade.active_level < LEVEL_MIN:  # this program describes only the levels above the floor
+        return list(upgrade.brings)
     levels = range(upgrade.active_level + 1, upgrade.next_level + 1)
     own = [text for level, texts in FEATURES.items() if level in levels for text in texts]
     if not levels or upgrade.next_level <= LEVEL_MAX:

@@ -1,7 +1,7 @@
 """Compares the replicas of every group, in batches.
 
-The method is described in holdfast/_shared/status/digests.py. A 0.1.0 node computes its digests at an
-arbitrary index, so the comparison is retried until the indexes match.
+The method is described in holdfast/_shared/status/digests.py. A node that has passed the chosen index takes
+its digest at another one, so the comparison is retried until the indexes match.
 """
 
 from __future__ import annotations
@@ -46,7 +46,6 @@ async def compare_all(admin: Connection, wait_s: float) -> tuple[Overview, list[
     with _Display() as display:
         for attempt in itertools.count(1):
             overview = await survey.overview(admin, directly=True)
-            _add(seen, overview.replicas)  # release 0.1 always includes digests
             pending = [shard for shard in overview.groups if _compare(shard, seen).state == "unknown"]
             complete = [shard for shard in pending if _is_complete(shard, overview)]
             is_late = time.monotonic() >= until

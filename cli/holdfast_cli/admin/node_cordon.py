@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import click
-from holdfast._shared.status.readiness import Readiness, first_few
+from holdfast._shared.status.readiness import Readiness, first_few, is_unsafe
 from holdfast.errors import HoldfastError
 from holdfast.types import Outcome
 
@@ -26,7 +26,7 @@ from holdfast_cli.commands import (
     note,
     subcommand,
 )
-from holdfast_cli.lazy import admin_cordons, asyncio, cordons, polling, survey
+from holdfast_cli.lazy import asyncio, polling, survey
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import age_text
 from holdfast_cli.parameters import MILLISECONDS
@@ -147,10 +147,10 @@ class _Attempts:
         was_free = len(uncordoned) == len(own) and not any(each.draining for each in own)
         request.exclusive = self._is_exclusive and not (self.may_be_stored and was_free)
         try:
-            return await admin_cordons.request_cordon(admin, request)
+            return await admin.cordon_host(request)
         except HoldfastError as failure:
             self.may_be_stored |= failure.outcome is Outcome.UNKNOWN and not request.dry_run
-            if self.may_be_stored and cordons.is_unsafe(failure):
+            if self.may_be_stored and is_unsafe(failure):
                 # Two hosts whose attempts were both interrupted would otherwise wait for each other.
                 for node in uncordoned:
                     await admin.set_node(pb.SetNodeRequest(node=node.id, cordon_ms=0))
@@ -174,7 +174,7 @@ async def _request_until_granted(
         try:
             return await polling.until_answered(attempts.attempt)
         except HoldfastError as failure:
-            if not (cordons.is_unsafe(failure) and (wait or time.monotonic() < deadline)):
+            if not (is_unsafe(failure) and (wait or time.monotonic() < deadline)):
                 raise _final_error(failure, request.host, may_be_stored=attempts.may_be_stored) from None
             if wait and failure.message != last_reason:
                 last_reason = failure.message
@@ -187,7 +187,7 @@ def _final_error(failure: HoldfastError, host: str, *, may_be_stored: bool) -> E
     if may_be_stored:
         message = f"{failure.message}. Some of its nodes may be cordoned. {_if_unknown(host)}"
         return CommandError(message, EXIT_UNKNOWN, failure)
-    if cordons.is_unsafe(failure):
+    if is_unsafe(failure):
         advice = "Bring those nodes back and uncordon them first, or use --wait or --force"
         return CommandError(f"{failure.message}. {advice}; nothing was changed", EXIT_REFUSED)
     return failure

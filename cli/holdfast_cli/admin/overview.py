@@ -80,7 +80,7 @@ def shard_row_fields(overview: Overview, shard: Shard) -> Fields:
 
 
 def placement_fields(overview: Overview) -> Fields | None:
-    """Returns the placement group's JSON fields, or None if the server is too old to report it."""
+    """Returns the placement group's JSON fields, or None if the node that was asked does not know it."""
     if overview.placement is None:
         return None
     own = overview.replicas_of(overview.placement)

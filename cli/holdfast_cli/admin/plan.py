@@ -79,7 +79,7 @@ NEXT_STEP = "`holdfast plan list` shows the running plans, `holdfast plan histor
 
 
 def register(root: click.Group) -> None:
-    """Registers `plan`, and also `op`, which was its name up to 0.3.0 and which scripts still use."""
+    """Registers `plan`, and `op`, which the manual gives as an alias for four of its commands."""
     plan = command_group(root, "plan", "Tracks splits, merges and moves; controls the planner.", EXAMPLES)
     op = command_group(root, "op", "The former name of `holdfast plan list|show|cancel|history`.", _LIST)
     op.hidden = True

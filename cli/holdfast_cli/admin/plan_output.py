@@ -12,8 +12,8 @@ from holdfast_cli.admin.overview import keys_text
 from holdfast_cli.admin.waiting import Step, wait_until_done
 from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError, Options, note
-from holdfast_cli.lazy import admin_failures, shard_messages
 from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.lazy import shard_messages
 from holdfast_cli.output import DRY_RUN, Fields, json_fields, print_notes, print_rows, shard_fields
 
 if TYPE_CHECKING:
@@ -82,8 +82,6 @@ def follow_plan(options: Options, number: int) -> Plan:
         read = partial(admin.get_plan, pb.GetPlanRequest(id=number))
         try:
             return await wait_until_done(read, step_of, f"plan {number}")
-        except admin_failures.UnsupportedError:
-            raise
         except HoldfastError as error:
             text = f"{error.message}\nPlan {number} continues without this command; {follow}"
             raise CommandError(text, EXIT_UNKNOWN) from None

@@ -8,14 +8,11 @@ protected them.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
 
 from holdfast.errors import Reason, error
 from holdfast.v1 import access_pb2
 from holdfast.v1 import backup_pb2 as pb
 
-REPLACE_LEVEL: Final = 4
-"""The feature level from which all nodes know EndRestoreRequest.replace_users."""
 _SETTINGS, _REVOKED = "namespace/", "revoked/"
 
 
@@ -31,12 +28,9 @@ def should_restore_users(
     if requested is False or known.restore.whole_cluster:
         return requested is not False
     if requested:
-        if present.feature_level < REPLACE_LEVEL:
-            message = f"--replace-users needs feature level {REPLACE_LEVEL}: see `holdfast cluster upgrade`"
-            raise error(Reason.CONDITION_FAILED, message)
         return True
     # Within one incarnation of a cluster, any difference is a deliberate change made since the backup.
-    is_other = (saved.cluster_id, saved.incarnation or 1) != (present.cluster_id, present.incarnation or 1)
+    is_other = (saved.cluster_id, saved.incarnation or 1) != (present.cluster_id, present.incarnation)
     access_keys = (key for key in saved.access if not key.startswith(_SETTINGS))
     if saved.access_enabled and not present.access_enabled:
         risk = (

@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 from holdfast._admin import survey
 from holdfast._admin.connection import Connection
 from holdfast._admin.methods import Admin
+from holdfast._shared import floor
 from holdfast._shared.consumers import has_consumers_text
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.protocol import wire
@@ -107,6 +108,8 @@ async def restore(
         )
     names = names or {name: name for name in manifest.namespaces}
     known = await _catalog(admin, is_first=True)
+    if known.catalog.feature_level < floor.LEVEL_MIN:  # a node that awaits a restore sends no welcome
+        raise floor.too_old(admin.endpoints[0], known.catalog.feature_level)
     saved = manifest.catalog
     _check_cluster(saved, known.catalog, other_cluster=other_cluster)
     names, notes = await jobs.choose(connect, names, known)
@@ -393,7 +396,7 @@ class _Steps:
         except HoldfastError as exc:
             if exc.reason is not Reason.OUT_OF_SPACE:
                 raise
-            return int(evicts)  # a shard of release 0.6.0 cannot be counted while it is full
+            return int(evicts)  # a shard cannot be counted while its node is full
 
     async def _write(
         self, name: str, evicts: bool, records: pb.Records, stamp_ms: int, revision: int

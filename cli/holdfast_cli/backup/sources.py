@@ -60,8 +60,6 @@ class Sources:
                 "no node has a copy of the permissions: restoring this backup turns access control on"
                 " without any user"
             )
-        if not all(space.replicas for space in known.catalog.namespaces):
-            self.warnings.append("the copies are from an older release, and lack --replicas and --unit")
         return known
 
     async def _find_socket(self) -> None:

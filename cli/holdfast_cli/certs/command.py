@@ -195,8 +195,7 @@ def node(
 @device_options
 @click.option(
     "--mqtt", is_flag=True,
-    help="Use the device's name as the common name, which an MQTT broker needs. If an upgrade is in"
-    " progress, finish it first, because older nodes mistake this name for a user.",
+    help="Use the device's name as the common name, which an MQTT broker needs.",
 )  # fmt: skip
 @_days_option
 @_replace_option

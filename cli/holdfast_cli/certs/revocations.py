@@ -97,13 +97,7 @@ def revoke_earlier(options: Options, named: Fields, folder: Path) -> None:
         hosts=request_for(named).hosts,
     )
     done = f"the certificates of {name} from before {named['file']} are revoked, but not that one"
-    try:
-        change(options, lambda admin: admin.revoke_certificate(request), done)
-    except CommandError as error:
-        # A node of an earlier release ignores `earlier_than`, and rejects the request for its empty key.
-        if error.cause is None or error.cause.field != "key":
-            raise
-        raise CommandError("this needs feature level 5: see `holdfast cluster upgrade`") from None
+    change(options, lambda admin: admin.revoke_certificate(request), done)
     _remember(folder, _covered(_revocations(options), (fields for _, fields in _certificates_in(folder))))
 
 

@@ -47,9 +47,8 @@ class Subject(NamedTuple):
 def subject_of(user: str, device: str, *, for_broker: bool) -> Subject:
     """Builds the subject of a device's certificate, or raises CommandError for a reserved name.
 
-    A broker needs the device's name as the common name, but a node of an earlier release treats that as a
-    user if it is a valid user name. A common name with a # is neither a user on such a node nor a device at a
-    broker.
+    A broker needs the device's name as the common name. Otherwise a name that could be mistaken for a user's,
+    or that is too long, gets a prefix with a #, which is valid neither for a user nor at a broker.
     """
     name = spelling(device)
     if for_broker and name == BRIDGE:

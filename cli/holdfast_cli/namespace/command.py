@@ -11,7 +11,6 @@ from holdfast.keys import NAMESPACE
 
 from holdfast_cli.calls import Work, call_admin, sendable
 from holdfast_cli.commands import (
-    CommandError,
     Options,
     cluster_options,
     command_group,
@@ -20,8 +19,7 @@ from holdfast_cli.commands import (
 )
 from holdfast_cli.confirmation import confirm_deletion
 from holdfast_cli.consumers.command import consumer_fields, print_consumers
-from holdfast_cli.data.client import call_cluster, open_client
-from holdfast_cli.lazy import older_nodes
+from holdfast_cli.data.client import call_cluster
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.namespace import advise, stats
 from holdfast_cli.namespace.settings import (
@@ -50,7 +48,6 @@ from holdfast_cli.parameters import BYTES, CountOrAuto
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
-    from holdfast._admin.methods import Admin
     from holdfast.v1.placement_pb2 import (
         CreateNamespaceRequest,
         CreateNamespaceResponse,
@@ -142,16 +139,11 @@ def namespace_fields(namespace: Namespace) -> Fields:
         "indexed_paths": list(namespace.indexed_paths),
         "keys": None if namespace.uncounted_shards else namespace.keys,
         "bytes": None if namespace.uncounted_shards else namespace.bytes,
-        "memory_bytes": namespace.memory_bytes if _is_measured(namespace) else None,
+        "memory_bytes": None if namespace.uncounted_shards else namespace.memory_bytes,
         "uncounted_shards": namespace.uncounted_shards,
         **limit_fields(namespace),
         **({"mirror": texts[0]} if (texts := _mirror_texts(namespace)) else {}),
     }
-
-
-def _is_measured(namespace: Namespace) -> bool:
-    """Returns whether the memory use is known. Older nodes report keys, but not their memory."""
-    return not namespace.uncounted_shards and bool(namespace.memory_bytes or not namespace.keys)
 
 
 def _mirror_texts(namespace: Namespace) -> list[str]:
@@ -251,17 +243,12 @@ def show(options: Options, name: str) -> None:
 
 def _change(
     options: Options, work: Work[CreateNamespaceResponse | SetNamespaceResponse | DeleteNamespaceResponse],
-    text: str, requested: Namespace | SetNamespaceRequest | None, *, dry_run: bool,
+    text: str, *, dry_run: bool,
 ) -> None:  # fmt: skip
     """Changes a namespace and prints the result, using `text` if the server gives no explanation."""
     changed = call_admin(
         options, work, writes=not dry_run, next_step="`holdfast namespace list` shows the namespaces"
     )
-    if requested is not None and (ignored := older_nodes.ignored(requested, changed.namespace)):
-        raise CommandError(
-            f"the cluster {ignored}, because it runs an older release; the other settings apply."
-            " See `holdfast cluster upgrade`"
-        )
     fields = namespace_fields(with_defaults(changed.namespace))
     print_change(options, fields, changed.explanation, text, dry_run=dry_run)
 
@@ -356,19 +343,12 @@ def create(options: Options, dry_run: bool, **settings: Any) -> None:
     unit goes to every shard.
     """
     request = _creation_request(**settings)
-    wanted = request.namespace
-    if request.shard_per_node:
-        request.dry_run = True
-        tried = call_admin(options, lambda admin: admin.create_namespace(request))
-        if ignored := older_nodes.ignored_shards(request, tried):
-            raise CommandError(f"the cluster {ignored}, because it runs an older release: give a number")
     request.dry_run = dry_run
-    text = f"namespace {wanted.name} is created"
+    text = f"namespace {request.namespace.name} is created"
     timeout_s = options.timeout_s + (0 if "timeout_s" in options.given else request.shards * SHARD_START_S)
     _change(
-        options, lambda admin: admin.create_namespace(request, timeout_s=timeout_s), text, wanted,
-        dry_run=dry_run,
-    )  # fmt: skip
+        options, lambda admin: admin.create_namespace(request, timeout_s=timeout_s), text, dry_run=dry_run
+    )
 
 
 def parse_creation(arguments: list[str]) -> CreateNamespaceRequest:
@@ -447,7 +427,7 @@ def set_policy(
         _set_eviction(request, eviction, noevict)
         _set_indexed_paths(request, indexed_paths)
     text = f"namespace {name} is changed"
-    _change(options, lambda admin: admin.set_namespace(request), text, request, dry_run=dry_run)
+    _change(options, lambda admin: admin.set_namespace(request), text, dry_run=dry_run)
 
 
 @click.argument("name")
@@ -470,12 +450,7 @@ def delete(options: Options, name: str, confirm: str | None, dry_run: bool) -> N
     if confirm is not None or not dry_run:
         confirm_deletion(name, confirm)
 
-    async def work(admin: Admin) -> DeleteNamespaceResponse:
-        with sendable():
-            request = pb.DeleteNamespaceRequest(name=name, confirm=name, dry_run=True)
-        if not (planned := await admin.delete_namespace(request)).knows_jobs:
-            await older_nodes.check_jobs(open_client(options, name), name)
-        request.dry_run = False
-        return planned if dry_run else await admin.delete_namespace(request)
-
-    _change(options, work, f"namespace {name} is deleted", None, dry_run=dry_run)
+    with sendable():
+        request = pb.DeleteNamespaceRequest(name=name, confirm=name, dry_run=dry_run)
+    text = f"namespace {name} is deleted"
+    _change(options, lambda admin: admin.delete_namespace(request), text, dry_run=dry_run)

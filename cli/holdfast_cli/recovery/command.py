@@ -85,8 +85,6 @@ def plan(options: Options) -> None:
             f"users, roles and tokens will come from version {recovery_plan.access_version},"
             " the newest that survived"
         ),
-        recovery_plan.finalizes_upgrade
-        and "this finalizes the upgrade: older versions cannot be used afterwards",
         recovery_plan.unfinished and "a recovery has begun and must be finished",
     )
     note("\n".join(message for message in messages if message))

@@ -20,7 +20,7 @@ from holdfast.types import Outcome
 from holdfast_cli import context_file
 from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError, Options, cluster_options, note
-from holdfast_cli.lazy import admin_failures, asyncio, backup_pb2, polling
+from holdfast_cli.lazy import asyncio, backup_pb2, polling
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import print_notes, print_result, warn
 from holdfast_cli.parameters import SECONDS
@@ -213,12 +213,8 @@ def _missing_nodes(seeds: Sequence[str], nodes: Sequence[pb.Node]) -> str:
 
 
 def _has_data(failure: BaseException) -> bool:
-    """Returns whether a failure of InitCluster shows that the node already has data.
-
-    An earlier release lacks the method, and only serves if it has data.
-    """
-    is_member = isinstance(failure, HoldfastError) and failure.reason is Reason.CONDITION_FAILED
-    return is_member or isinstance(failure, admin_failures.UnsupportedError)
+    """Returns whether a failure of InitCluster shows that the node already has data."""
+    return isinstance(failure, HoldfastError) and failure.reason is Reason.CONDITION_FAILED
 
 
 def _is_transient(failure: BaseException) -> bool:

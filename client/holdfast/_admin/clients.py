@@ -14,7 +14,6 @@ from holdfast._session import unary
 from holdfast._session.binding import Binding
 from holdfast._session.session import Session
 from holdfast._shared.device_prefixes import DELETED_PREFIX
-from holdfast._shared.device_rules import RULES_LEVEL
 from holdfast._shared.documents.home import Home, home_of
 from holdfast._shared.documents.store import adopt_version
 from holdfast._shared.following import Origin
@@ -36,14 +35,12 @@ class KnownCluster(NamedTuple):
         id: The cluster's name, which need not be unique.
         incarnation: Tells apart clusters with the same name, including one cluster before and after a
             recovery.
-        feature_level: The active feature level, or 0 if there is no connection.
         addresses: The addresses of all nodes, sorted.
         is_connected: Whether the client has a working connection to any node.
     """
 
     id: str
     incarnation: int
-    feature_level: int
     addresses: list[str]
     is_connected: bool
 
@@ -56,13 +53,11 @@ def is_fake(client: Client) -> bool:
 def cluster_of(client: Client) -> KnownCluster:
     """Returns what the client knows about its cluster. The client must not be a fake."""
     session = cast("Session", client._backend)
-    streams = session.streams.ready()
     return KnownCluster(
         session.token.cluster_id,
         session.token.incarnation,
-        max((stream.feature_level for stream in streams), default=0),
         sorted(session.router.nodes().values()),
-        bool(streams),
+        bool(session.streams.ready()),
     )
 
 
@@ -158,8 +153,7 @@ async def adopt_versions(client: Client, items: Sequence[tuple[bytes, bytes]]) -
         return client._write(operation.key, kind, None)
 
     saved = [item for item in items if item[0].startswith(DELETED_PREFIX)]
-    if saved and cast("Session", client._backend).feature_level >= RULES_LEVEL:
-        await asyncio.gather(*(adopt_version(key, value, send) for key, value in saved))
+    await asyncio.gather(*(adopt_version(key, value, send) for key, value in saved))
 
 
 def increment(client: Client, key: bytes, summand: Increment) -> Awaitable[wire.Result]:
@@ -173,7 +167,7 @@ def increment(client: Client, key: bytes, summand: Increment) -> Awaitable[wire.
 async def has_tombstone(client: Client, key: bytes) -> bool:
     """Returns whether the key belongs to a deleted device.
 
-    This requires feature level 7, and does not work with a fake client.
+    This does not work with a fake client.
     """
     # The columns of a GetMany lack `deleted`. A get that begins with its key is never packed into them.
     kind, level = Operation(key=key, get=Get()).SerializeToString(), Level.LINEARIZABLE

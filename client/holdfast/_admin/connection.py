@@ -8,6 +8,7 @@
 - A refusal that names the leader is followed to the leader.
 - Requests go only to the cluster that an endpoint has named first. Any address may lead to another one, so
   each new connection is checked before it gets a request.
+- A cluster below the floor gets only the requests that finalize its upgrade.
 - An address that is silent gets the whole timeout. One that refuses the connection fails at once.
 """
 
@@ -27,7 +28,7 @@ from grpc import StatusCode
 from holdfast._admin.failures import Failures
 from holdfast._admin.hedging import HEDGE_S, Hedge
 from holdfast._admin.identity import Identity, Pin
-from holdfast._admin.links import ConnectError, Link, Links
+from holdfast._admin.links import BelowFloorError, ConnectError, Link, Links
 from holdfast._admin.methods import Admin, Method, Request, Response
 from holdfast._shared import retry, system
 from holdfast._shared.following import Origin, cluster_to_follow
@@ -54,6 +55,7 @@ MOVES_MAX: Final = 2
 _POLICY: Final = retry.Policy(repeats_unknown=False, election_wait_ms=0.0)
 
 _MAJORITY: Final = ((wire.MAJORITY_METADATA, "1"),)
+_UPGRADE_METHODS: Final = (Admin.get_upgrade, Admin.finalize_upgrade)
 T = TypeVar("T")
 
 NEEDS_DIRECT: Final = (
@@ -252,8 +254,11 @@ class Connection(Admin):
         self._address_book.clusters[address] = link.identity
         return link
 
-    async def _connect(self, address: str, limit_s: float) -> Link:
-        """Returns a link to a node of the pinned cluster. Raises ConnectError."""
+    async def _connect(self, address: str, limit_s: float, *, is_upgrade: bool = False) -> Link:
+        """Returns a link to a node of the pinned cluster. Raises ConnectError.
+
+        The cluster may be below the floor only with `is_upgrade`.
+        """
         link, pin, is_endpoint = await self._open(address, limit_s), self.pin, address in self._given
         if not self._given:
             return link
@@ -265,6 +270,9 @@ class Connection(Admin):
                 raise ConnectError(link.refusal)
             return link  # for example an empty node before `cluster init`; no cluster is pinned yet
         assert link.identity is not None
+        if (too_old := link.identity.floor_refusal(address)) and not is_upgrade:
+            self._links.forget(address)  # the upgrade may be finalized at any moment
+            raise BelowFloorError(too_old)
         if pin.cluster is None and not is_endpoint:
             raise _unusable("cannot be checked, because no endpoint has said which cluster it belongs to")
         if not pin.accepts(link.identity):
@@ -347,8 +355,9 @@ class Connection(Admin):
         """Sends the request to one address, reconnecting if that is safe. Raises TransportError."""
         await self._look_up(address)
         deadline, data, moves = system.monotonic() + timeout_s, request.SerializeToString(), 0
+        is_upgrade = method in _UPGRADE_METHODS
         while True:
-            link = await self._connect(address, min(timeout_s, self.timeout_s))
+            link = await self._connect(address, min(timeout_s, self.timeout_s), is_upgrade=is_upgrade)
             left_s = None if timeout_s == math.inf else max(0.0, deadline - system.monotonic())
             try:
                 answer = await link.channel.call(method.path, data, left_s, self._token.metadata() + headers)
@@ -412,10 +421,11 @@ class Connection(Admin):
         self, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> Response:
         failures = Failures()
+        is_upgrade = method in _UPGRADE_METHODS
 
         async def connect(address: str) -> Link:
             await self._look_up(address)
-            return await self._connect(address, min(timeout_s, self.timeout_s))
+            return await self._connect(address, min(timeout_s, self.timeout_s), is_upgrade=is_upgrade)
 
         for left, headers in ((list(self.endpoints), self._headers()), (failures.outside_majority, ())):
             while connected := await self._first(left, connect, failures, timeout_s):
@@ -451,12 +461,14 @@ class Connection(Admin):
 
         Raises the node's error if the other endpoints would refuse the request too.
         """
-        if isinstance(failure, ConnectError) and (failure.why or failure.tls_error):
+        if isinstance(failure, BelowFloorError):
+            failures.below_floor = failure.refusal
+        elif isinstance(failure, ConnectError) and (failure.why or failure.tls_error):
             failures.add_silence(address, self._explained(address, failure.why), failure.tls_error)
         elif _is_outside_majority(failure):
             failures.outside_majority.append(address)
         elif failure.lacks_method:
-            failures.too_old.append(address)
+            failures.lacking_method.append(address)
         elif (refusal := failure.node_error) is not None:
             failures.add_refusal(refusal)
         elif (denial := failure.proxy_denial(address)) is not None:

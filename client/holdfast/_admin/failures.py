@@ -43,7 +43,8 @@ class Failures:
 
     def __init__(self) -> None:
         self._refused: HoldfastError | None = None
-        self.too_old: list[str] = []
+        self.below_floor: HoldfastError | None = None
+        self.lacking_method: list[str] = []
         self.outside_majority: list[str] = []
         self._silent: dict[str, str] = {}  # address -> why
         self._denials: dict[str, HoldfastError] = {}  # errors from proxies, by address
@@ -52,7 +53,7 @@ class Failures:
     @property
     def has_refusal(self) -> bool:
         """Whether a node has answered, so that there is more to report than silence."""
-        return self._refused is not None or bool(self.too_old or self.outside_majority)
+        return bool(self._refused or self.below_floor or self.lacking_method or self.outside_majority)
 
     def add_refusal(self, refusal: HoldfastError) -> None:
         """Records a node's refusal of a query, or raises it if other endpoints would refuse too."""
@@ -75,8 +76,10 @@ class Failures:
         """Returns the most helpful error for the recorded failures."""
         if self._refused is not None:
             return self._refused
-        if self.too_old:
-            return _unsupported(method, self.too_old)
+        if self.below_floor is not None:
+            return self.below_floor
+        if self.lacking_method:
+            return _unsupported(method, self.lacking_method)
         if self._denials and self._denials.keys() == self._silent.keys():
             return next(iter(self._denials.values()))
         return self._unreachable()

@@ -1,4 +1,4 @@
-"""Finds out which cluster a node belongs to, with calls that nodes of every release answer."""
+"""Finds out which cluster a node belongs to."""
 
 from __future__ import annotations
 
@@ -9,13 +9,14 @@ from typing import Final, NamedTuple
 from grpc import StatusCode
 
 from holdfast._admin.methods import Admin, Method, Request, Response
-from holdfast._shared import retry, system
+from holdfast._shared import floor, retry, system
 from holdfast._shared.following import Origin
 from holdfast._shared.network.api_token import Metadata
 from holdfast._shared.network.channel_pool import Channel
 from holdfast._shared.network.direct import EOF
 from holdfast._shared.network.transport_error import TransportError
 from holdfast._shared.protocol import wire
+from holdfast.errors import HoldfastError
 from holdfast.token import FIRST_INCARNATION
 from holdfast.v1.cache_pb2 import ShardMap
 
@@ -32,12 +33,20 @@ class Identity(NamedTuple):
         addresses: The node addresses in the cluster's shard map.
         directories: The random ids of the nodes' data directories. All clusters that release 0.1.0 created
             have the same incarnation, so only these ids tell them apart. The set is empty for other clusters.
+        feature_level: The level in the node's welcome, or None if it has sent none.
     """
 
     origin: Origin
     node: int = 0
     addresses: frozenset[str] = frozenset()
     directories: frozenset[int] = frozenset()
+    feature_level: int | None = None
+
+    def floor_refusal(self, address: str) -> HoldfastError | None:
+        """Returns an error if the node's cluster is known to be too old for this client, or else None."""
+        if self.feature_level is None or self.feature_level >= floor.LEVEL_MIN:
+            return None
+        return floor.too_old(address, self.feature_level)
 
     def is_same_cluster(self, other: Identity) -> bool:
         are_comparable = self.directories and other.directories
@@ -103,17 +112,15 @@ async def _from_welcome(channel: Channel, metadata: Metadata) -> Identity:
     if first is EOF:
         raise TransportError(StatusCode.UNAVAILABLE, "closed before the welcome")
     welcome = wire.StreamResponse.FromString(first).welcome
-    origin = Origin(welcome.cluster_id, welcome.incarnation or FIRST_INCARNATION)
+    origin = Origin(welcome.cluster_id, welcome.incarnation)
     directories = frozenset() if welcome.restricted else await _directories(channel, metadata, origin)
-    return Identity(origin, welcome.node, _addresses(welcome.map), directories)
+    return Identity(origin, welcome.node, _addresses(welcome.map), directories, welcome.feature_level)
 
 
 async def _from_queries(channel: Channel, metadata: Metadata) -> Identity:
     known = await _query(channel, metadata, Admin.get_map)
     incarnation = (await _query(channel, metadata, Admin.list_namespaces)).incarnation
-    if not incarnation:  # release 0.2.0 names it only in the catalog
-        incarnation = (await _query(channel, metadata, Admin.get_catalog)).catalog.incarnation
-    origin = Origin(known.cluster_id, incarnation or FIRST_INCARNATION)
+    origin = Origin(known.cluster_id, incarnation)
     return Identity(origin, 0, _addresses(known.map), await _directories(channel, metadata, origin))
 
 
@@ -123,7 +130,7 @@ async def _directories(channel: Channel, metadata: Metadata, origin: Origin) -> 
     try:
         nodes = (await _query(channel, metadata, Admin.list_nodes)).nodes
     except TransportError as failure:
-        if failure.node_error is None and not failure.lacks_method:
+        if failure.node_error is None:
             raise
         return frozenset()  # the user may not list the nodes, so the origin has to suffice
     return frozenset(node.incarnation for node in nodes if node.incarnation)

@@ -21,6 +21,7 @@ from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.lookups import Lookups
 from holdfast._shared.network.python_channel import PythonChannel, Timeouts
 from holdfast._shared.network.transport_error import TransportError
+from holdfast.errors import HoldfastError
 
 REDIAL_S: Final = 2.0
 """The delay before a parallel connection attempt, which a proxy may send to a healthier node."""
@@ -42,6 +43,14 @@ class ConnectError(TransportError):
         )
         self.why = why
         self.tls_error = tls_error
+
+
+class BelowFloorError(ConnectError):
+    """The node at an address says that its cluster is below the floor. `refusal` is the caller's error."""
+
+    def __init__(self, refusal: HoldfastError) -> None:
+        super().__init__(TransportError(StatusCode.FAILED_PRECONDITION, refusal.message))
+        self.refusal = refusal
 
 
 class Link(NamedTuple):
@@ -116,7 +125,7 @@ class Links:
         if (link := self._links.get(address)) is not None:
             if await self._is_reusable(link):
                 return link
-            self._pool.drain(self._links.pop(address).key, _DRAIN_S)
+            self.forget(address)
         while not self._is_closed:
             if address not in self._dials:
                 self._dialed_at[address] = system.monotonic()
@@ -169,6 +178,11 @@ class Links:
                 await asyncio.gather(*started, return_exceptions=True)
             finally:
                 del self._dials[address]
+
+    def forget(self, address: str) -> None:
+        """Gives up the link to an address, so that the next call asks the node for its identity again."""
+        if (link := self._links.pop(address, None)) is not None:
+            self._pool.drain(link.key, _DRAIN_S)
 
     def _discard(self, result: Link | ConnectError) -> None:
         if isinstance(result, Link):

@@ -43,7 +43,6 @@ class _BlockingConnection:
         self.socket = connection
         self._buffer = bytearray()
         self._liveness = PeerLiveness()
-        self._liveness.can_ping = True
 
     def __del__(self) -> None:
         self.socket.close()  # a signal handler can raise at any point, so no `finally` is sure to do it

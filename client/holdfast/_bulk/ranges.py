@@ -39,7 +39,6 @@ class Backend(Protocol):
     """The interface that executes a client's operations, implemented by `Session` and `FakeBackend`."""
 
     seen: Seen
-    has_queues: bool
 
     @property
     def map(self) -> ShardMap: ...

@@ -4,8 +4,8 @@ There are two kinds of claim:
 
 - An entry imported from another token may be false, so it is kept separately. SESSION reads send it along
   with the session's token.
-- A range may have been seen without a token, from a node of release 0.4.0 or in a unary call. SESSION reads
-  of that range become LINEARIZABLE.
+- A range may have been seen without a token, as in a unary call. SESSION reads of that range become
+  LINEARIZABLE.
 
 A claim ends when the session's token covers it, or when a linearizable read of its range, sent after the
 claim was made, succeeds. Such a read has seen everything that the claim can stand for, so a false claim costs

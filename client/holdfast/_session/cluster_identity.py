@@ -19,12 +19,12 @@ from holdfast._shared.network.direct import EOF
 from holdfast._shared.network.transport_error import TransportError
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
-from holdfast.token import FIRST_INCARNATION, Token, other_origin
+from holdfast.token import Token, other_origin
 
 
 def origin_of(welcome: Any) -> Origin:
-    """Returns the cluster that a welcome names. Nodes of release 0.1.0 name no incarnation."""
-    return Origin(welcome.cluster_id, welcome.incarnation or FIRST_INCARNATION)
+    """Returns the cluster that a welcome names."""
+    return Origin(welcome.cluster_id, welcome.incarnation)
 
 
 def token_mismatch(token: Token, origin: Origin, address: str) -> HoldfastError | None:

@@ -1,8 +1,9 @@
 """Tracks why a session has no connection, and lets callers wait for the first connection.
 
-A *mistake* is a configuration error that waiting does not fix: a node rejects the API token or belongs to
-another cluster, or TLS fails or a proxy denies access at every endpoint. Before the first connection, a
-mistake ends every wait immediately. The session keeps trying, so it connects once the mistake is corrected.
+A *mistake* is a configuration error that waiting does not fix: a node rejects the API token, belongs to
+another cluster or is below the floor, or TLS fails or a proxy denies access at every endpoint. Before the
+first connection, a mistake ends every wait immediately. The session keeps trying, so it connects once the
+mistake is corrected.
 """
 
 from __future__ import annotations

@@ -57,7 +57,6 @@ class Router:
         self.map = ShardMap(0, ())
         self.is_restricted = False  # the map has only the namespaces that the user has permissions on
         self.ready: set[int] = set()  # nodes with an open stream that have sent their welcome
-        self.forwarders: set[int] = set()  # ready nodes that forward operations to any shard
         self.reached: set[int] = set()  # nodes that have ever been ready
         self._leaders: dict[int, int] = {}  # group -> node
         self._suspect: dict[int, tuple[float, int]] = {}  # node -> until when, failures in a row
@@ -138,7 +137,7 @@ class Router:
         While the known leader is reachable, only a node that reports itself as the leader replaces it.
         """
         known = self._leaders.get(group)
-        if node == reported_by or known is None or (self.forwarders and known not in self.ready):
+        if node == reported_by or known is None or (self.ready and known not in self.ready):
             self._leaders[group] = node
 
     def learn_from_failure(self, failure: HoldfastError, shard: Shard, node: int, now: float) -> bool:
@@ -199,7 +198,7 @@ class Router:
     def may_bypass(self, node: int, now: float) -> bool:
         """Returns whether the node has no stream, and another node can forward its calls."""
         has_just_gone_silent = now < self._failed_from.get(node, now)
-        return bool(self.forwarders) and node not in self.ready and not has_just_gone_silent
+        return bool(self.ready) and node not in self.ready and not has_just_gone_silent
 
     def distant_leader(self, shard: Shard, now: float) -> int:
         """Returns the shard's leader if it is reached through forwarding, or 0 otherwise."""
@@ -220,7 +219,7 @@ class Router:
             is_doubtful = node in self._unresponsive or self.is_suspect(node, now)
             return shard.address_of(node) is None, bool(tried >> node & 1), is_doubtful, node ^ self._spread
 
-        return min(self.forwarders, key=rank)
+        return min(self.ready, key=rank)
 
     # ---- replicas ----
 
@@ -295,12 +294,10 @@ class Router:
 
     # ---- health ----
 
-    def mark_ready(self, node: int, *, forwards: bool = False) -> None:
+    def mark_ready(self, node: int) -> None:
         """Records that the node has accepted a new stream."""
         self.ready.add(node)
         self.reached.add(node)
-        if forwards:
-            self.forwarders.add(node)
         self._readers.clear()
 
     def mark_healthy(self, node: int) -> None:
@@ -325,14 +322,13 @@ class Router:
         self._failed_from[node] = max(now, silent_until) if was_unresponsive else now
         was_ready = node in self.ready
         self.ready.discard(node)
-        self.forwarders.discard(node)
         self._unresponsive.discard(node)
         self._readers.clear()
         self._lost_at[node] = now
         failures = self.failures_in_a_row(node) + 1
         pause = SUSPECT_S_MAX if was_unresponsive else SUSPECT_S_MIN * 2.0 ** min(failures - 1, 10)
         self._suspect[node] = (now + min(SUSPECT_S_MAX, pause), failures)
-        if was_ready or not self.forwarders:
+        if was_ready or not self.ready:
             for group in [g for g, leader in self._leaders.items() if leader == node]:
                 del self._leaders[group]
 

@@ -24,7 +24,7 @@ import math
 import random
 import sys
 from collections.abc import Coroutine, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 from holdfast._process import fork_guard
 from holdfast._session import unary
@@ -42,7 +42,7 @@ from holdfast._session.seen import Seen, span_of
 from holdfast._session.session_log import LOGGER, SessionLog
 from holdfast._session.streams.stream import NodeStream
 from holdfast._session.streams.stream_pool import StreamPool
-from holdfast._shared import retry, system
+from holdfast._shared import floor, retry, system
 from holdfast._shared.following import Origin
 from holdfast._shared.link import pacing
 from holdfast._shared.link.direct_dial import DirectDialer
@@ -93,17 +93,6 @@ def _tracer() -> Tracer | None:
         return None
 
 
-def _leaders_named(failure: HoldfastError, shard: Shard) -> dict[int, str]:
-    """Returns the id and address of the replica that a NOT_LEADER error names, if any."""
-    named = failure.leader if failure.reason is Reason.NOT_LEADER else ""
-    return {replica.node: replica.address for replica in shard.replicas if replica.address == named}
-
-
-def _with_unreachable_leader(failure: HoldfastError) -> HoldfastError:
-    message = f"{failure.message}; the leader at {failure.leader} cannot be reached from this client"
-    return error(failure.reason, message, outcome=failure.outcome, field=failure.field, leader=failure.leader)
-
-
 class Session:
     """One client's session with a cluster. Create it in the event loop that will use it."""
 
@@ -140,8 +129,6 @@ class Session:
         self._failures = ConnectionFailures(self.channels, self.spawn, self.log, self._route_early_calls)
         self._name = name
         self._never_evicts_until: dict[str, float] = {}
-        self.has_queues = False  # whether the cluster's feature level supports change queues
-        self.feature_level = 0  # the highest that a node has stated, because it never falls
         self._stored: dict[str, tuple[bytes, ...]] = {}
         self._stored_epoch = 0
         self._dialer = DirectDialer(self.channels)
@@ -470,11 +457,6 @@ class Session:
             has_hint = failure.reason is Reason.WRONG_SHARD or failure.reason is Reason.NOT_LEADER
         elif shard is not None:
             has_hint = self._learn_from_failure(call, shard, stream.node, failure)
-            if (
-                not (has_hint or call.is_forwarded)
-                and _leaders_named(failure, shard).keys() - self.router.ready
-            ):
-                failure = _with_unreachable_leader(failure)
             older = (known for known in failure.shards if known.group < shard.group)
             node_is_behind = any(place in known.range for known in older)
         is_refused_for_token = call.level == SESSION and retry.may_be_behind_token(failure)
@@ -660,7 +642,7 @@ class Session:
             return not self.streams.ready() and bool(self._failures.latest)
         now = self._loop.time()
         nodes = {replica.node for replica in shard.replicas}
-        if self.router.forwarders and self._identity.is_behind_proxy(self.router.nodes().values()):
+        if self.router.ready and self._identity.is_behind_proxy(self.router.nodes().values()):
             nodes &= self.router.reached  # the others may be healthy
         failed = sum(self.router.has_failed(node, now - within_s, now) for node in nodes)
         return 2 * failed > len(shard.replicas)
@@ -688,7 +670,7 @@ class Session:
     @property
     def may_lack_news(self) -> bool:
         """Whether the session could miss a new consumer, because no node is connected to announce it."""
-        return self.has_queues and not self.streams.ready()
+        return self.has_connected and not self.streams.ready()
 
     async def evicts(self, namespace: str, timeout_s: float) -> bool:
         """Returns whether the namespace evicts keys, caching a negative result. Raises HoldfastError."""
@@ -733,6 +715,8 @@ class Session:
             else:
                 self._failures.not_connected(stream.address, str(mismatch), mismatch)
             raise mismatch
+        if welcome.feature_level < floor.LEVEL_MIN:
+            self._refuse_below_floor(stream, welcome.feature_level)
         if not (self.has_connected or welcome.map.shards or welcome.restricted):
             raise ConnectionError("the node has no shard map yet")
         self.token.cluster_id, self.token.incarnation = origin
@@ -745,21 +729,27 @@ class Session:
         for stamp in welcome.stamps:
             self._group_clocks.learn(stamp.group, stamp.stamp_ms, now_ms)
         self.router.is_restricted = welcome.restricted
-        self.on_feature_level(welcome.feature_level)
-        if welcome.HasField("stored"):
-            self.on_stored(welcome.stored)
+        self.on_stored(welcome.stored)
         self._failures.connected(stream.address)
-        if stream.forwards:
-            waiting = self.streams.pop_backlogs()
-        else:
-            waiting, stream.backlog = stream.backlog, []
-        self._route_all(waiting)
+        self._route_all(self.streams.pop_backlogs())
         self._start_address_checks()
+
+    def _refuse_below_floor(self, stream: NodeStream, feature_level: int) -> NoReturn:
+        """Ends a stream as if it had never been welcomed, because its cluster is too old.
+
+        The next connection is judged anew. If another node of the cluster is in use, this one has only missed
+        the finalization, and its calls go to the others.
+        """
+        refusal = floor.too_old(stream.address, feature_level)
+        stream.ready = stream.was_welcomed = False
+        if not self.streams.ready():
+            stream.rejection = refusal
+        raise refusal
 
     def stop_awaiting(self, stream: NodeStream) -> None:
         """Stops waiting for a slow stream to connect, and reroutes its calls if a node can forward."""
         self.streams.stop_awaiting(stream)
-        if self.router.forwarders:
+        if self.router.ready:
             waiting, stream.backlog = stream.backlog, []
             self._route_all(waiting)
 
@@ -769,10 +759,7 @@ class Session:
             prefixes: dict[str, tuple[bytes, ...]] = {}
             for each in stored.prefixes:
                 prefixes[each.namespace] = (*prefixes.get(each.namespace, ()), each.prefix)
-            self.has_queues, self._stored, self._stored_epoch = True, prefixes, stored.epoch
-
-    def on_feature_level(self, level: int) -> None:
-        self.feature_level = max(self.feature_level, level)
+            self._stored, self._stored_epoch = prefixes, stored.epoch
 
     def on_throttled(self, pause_ms: float) -> None:
         """Records that a rate limit is delaying calls, so that `heard_ms` does not report silence."""
@@ -967,10 +954,8 @@ class Session:
         self.seen = Seen(Token(new.cluster_id, incarnation=new.incarnation))
         self._group_clocks = GroupClocks(wall_ahead_ms())
         self._never_evicts_until.clear()
-        self.has_queues, self._stored, self._stored_epoch = False, {}, 0
-        self.feature_level = welcome.feature_level
-        if welcome.HasField("stored"):
-            self.on_stored(welcome.stored)
+        self._stored, self._stored_epoch = {}, 0
+        self.on_stored(welcome.stored)
         self.router.forget_map()
         self.learn_map(wire.shard_map(welcome.map))
 

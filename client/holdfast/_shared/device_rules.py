@@ -7,8 +7,6 @@ from typing import Final, NamedTuple
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import types_pb2
 
-RULES_LEVEL: Final = 8
-"""The feature level from which namespaces have rules, and tombstones keep versions."""
 DELETED_MS: Final = 48 * 3600_000
 """How long the version of a deleted document is kept, which is the same as at AWS."""
 

@@ -16,8 +16,6 @@ from holdfast.errors import InvalidError
 from holdfast.v1.placement_pb2 import Namespace, SetNamespaceRequest
 from holdfast.v1.types_pb2 import IndexedPaths
 
-INDEX_LEVEL: Final = 8
-"""The feature level from which namespaces have the setting."""
 PATHS_MAX: Final = 8
 
 

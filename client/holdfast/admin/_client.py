@@ -10,12 +10,11 @@ from contextlib import suppress
 from dataclasses import asdict
 from typing import Final, Literal, Self, TypeVar
 
-from holdfast._admin import older_nodes, polling
-from holdfast._admin.clients import pinned
+from holdfast._admin import polling
 from holdfast._admin.connection import SILENCE_S, Connection
 from holdfast._admin.failures import UnreachableError
 from holdfast._admin.methods import Admin, Method, Request, Response
-from holdfast._connect import Connecting, Settings, check_settings, open_client
+from holdfast._connect import Connecting, Settings, check_settings
 from holdfast._process.home_loop import HomeLoop
 from holdfast._shared import retry
 from holdfast._shared.any_node import call_any
@@ -130,7 +129,7 @@ class AdminClient:
         """Sends a checked request, and waits until the nodes know the namespace."""
         cluster, name = self._connection, wanted.name
         try:
-            namespace = await self._configure(Admin.create_namespace, request, wanted)
+            namespace = await self._configure(Admin.create_namespace, request)
         except InvalidError as exc:
             listed = await self._namespaces(cluster) if exc.field == "namespace.name" else []
             existing = next((each for each in listed if each.name == name), None)
@@ -184,38 +183,21 @@ class AdminClient:
             request.drop_limits.extend(limit for limit, value in asdict(limits).items() if value is None)
         if request == pb.SetNamespaceRequest(name=name):
             raise invalid("settings", "nothing to change: pass one, such as limits= or replicas=")
-        return await self._configure(Admin.set_namespace, request, request)
+        return await self._configure(Admin.set_namespace, request)
 
     async def delete_namespace(self, name: str) -> None:
         """Permanently deletes a namespace and all its keys.
 
         If something still depends on the namespace, the call is refused and the error names it.
         """
-        request = pb.DeleteNamespaceRequest(name=checked_namespace(name), confirm=name, dry_run=True)
+        request = pb.DeleteNamespaceRequest(name=checked_namespace(name), confirm=name)
         cluster = self._connection
-        if not (await self._call(Admin.delete_namespace, request, cluster)).knows_jobs:
-            opening = open_client(self._settings._replace(namespace=name), wait=True)
-            await older_nodes.check_jobs(pinned(Connecting(opening), cluster.pin), name)
-        request.dry_run = False
         await self._call(Admin.delete_namespace, request, cluster)
         await self._wait_for_nodes(cluster, name, exists=False)
 
-    async def _configure(
-        self, method: Method[_Configure, _Configured], request: _Configure,
-        settings: pb.Namespace | pb.SetNamespaceRequest,
-    ) -> Namespace:  # fmt: skip
-        """Applies namespace settings, after a dry run that detects any that an older node would ignore."""
-        cluster = self._connection
-        # The second pass finds ignored settings only if the leader has just changed.
-        for outcome in (Outcome.REFUSED, Outcome.UNKNOWN):
-            request.dry_run = outcome is Outcome.REFUSED
-            answer = await self._call(method, request, cluster)
-            ignored = older_nodes.ignored(settings, answer.namespace)
-            if ignored := ignored or older_nodes.ignored_shards(request, answer):
-                why = (
-                    f"the cluster {ignored}, because it runs an older release: see `holdfast cluster upgrade`"
-                )
-                raise error(Reason.INVALID, why, outcome=outcome)
+    async def _configure(self, method: Method[_Configure, _Configured], request: _Configure) -> Namespace:
+        """Applies namespace settings, and logs the cluster's warning if there is one."""
+        answer = await self._call(method, request, self._connection)
         if warning := answer.explanation.partition("Warning: ")[2]:
             log.warning("%s", warning)
         return namespace_of(answer.namespace)

@@ -112,7 +112,7 @@ class Plan:
 
 
 def namespace_of(message: pb.Namespace) -> Namespace:
-    """Converts a namespace message. Older nodes send 0 for a setting that has its default value."""
+    """Converts a namespace message. A setting may be 0 if it has its default value."""
     is_counted = not message.uncounted_shards
     limits = {field.name: value for field, value in message.limits.ListFields()}
     return Namespace(

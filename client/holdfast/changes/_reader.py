@@ -119,5 +119,5 @@ class Reader:
     async def _take(self, timeout_s: float, **fields: Any) -> None:
         request = pb.ChangesTakeRequest(**fields)
         request.MergeFrom(self._common)
-        request.refused, request.limit = True, 1  # older nodes know no leases, and answer with a page
+        request.refused, request.limit = True, 1  # only the lease matters, so this avoids waiting for a page
         await self._call(request, timeout_s, b"")

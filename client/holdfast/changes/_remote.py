@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any, Final
 
 from holdfast._session import unary
@@ -10,14 +9,11 @@ from holdfast._session.seen import span_of
 from holdfast._session.session import Session
 from holdfast._shared import system
 from holdfast._shared.protocol.rpcs import rpc_of
-from holdfast.errors import Reason, error
 from holdfast.shardmap import ShardMap
 from holdfast.units import EVERYWHERE
 from holdfast.v1 import changes_pb2, placement_pb2
 
 MAP_EVERY_S: Final = 5.0
-UPGRADE_PROPAGATION_S: Final = 1.0
-"""How long a node may take to learn of an upgrade."""
 
 
 class RemoteChanges:
@@ -36,23 +32,9 @@ class RemoteChanges:
             self._map_at = now + MAP_EVERY_S
         return self._session.map
 
-    async def _check_level(self, timeout_s: float) -> None:
-        """Raises InvalidError unless the cluster's feature level supports change queues.
-
-        Older nodes would ignore a new consumer, and would appear to be down for all other calls.
-        """
-        until = system.monotonic() + min(UPGRADE_PROPAGATION_S, timeout_s)
-        while not self._session.has_queues:
-            if system.monotonic() >= until:
-                cure = "update all nodes, then run `holdfast cluster upgrade`"
-                raise error(Reason.INVALID, f"change queues need feature level 4: {cure}")
-            await asyncio.sleep(UPGRADE_PROPAGATION_S / 20)
-
     async def call(self, request: Any, timeout_s: float, place: bytes | None = None) -> Any:
         session, rpc = self._session, rpc_of(request)
         await session.wait_for_cluster(timeout_s)
-        if not isinstance(request, placement_pb2.ListNamespacesRequest):
-            await self._check_level(timeout_s)
         shard = None if place is None else self.map.at(request.namespace, place)
         data = request.SerializeToString()
         once = isinstance(request, placement_pb2.SetNamespaceRequest)

@@ -3,7 +3,7 @@
 `holdfast warm` uses this module too.
 
 Nodes announce to clients which prefixes a consumer stores. Only writes under such a prefix get the flag
-`cached`. So all others stay plain puts, and older nodes never see the flag.
+`cached`. So all others stay plain puts.
 """
 
 from __future__ import annotations

@@ -1,18 +1,21 @@
 """Scripted nodes for the tests of the SDK. They speak the real protocol on loopback sockets.
 
 They recognise repeated writes and answer from the in-memory store, so a write that runs twice is noticed. The
-test can script what a node does with an operation. The network side of the SDK is real.
+test can script what a node does with an operation. The network side of the SDK is real, except that it packs
+no calls into a GetMany or PutMany, so that a script sees each of them.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import socket
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Self
+from unittest.mock import patch
 
 from grpc import (
     aio,
@@ -21,6 +24,9 @@ from grpc import (
     unary_unary_rpc_method_handler,
 )
 from holdfast._fake_store import FakeStore
+from holdfast._session.streams import frames
+from holdfast._session.streams.stream import NodeStream
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast._shared.network.direct import framed
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange
@@ -32,6 +38,7 @@ from holdfast.v1 import placement_pb2, types_pb2
 from tests.waiting import waiting_until
 
 CLUSTER = "scripted"
+INCARNATION = 7
 STAMP_MS = 1_800_000_000_000
 NOT_AFTER_AHEAD_MS_MAX = 600_000
 WRITES = {"put", "delete", "compare_and_set", "increment", "touch", "txn"}
@@ -44,6 +51,11 @@ Script = Callable[[pb.Operation], "types_pb2.Error | str | None"]
 
 def refusal(reason: Reason, outcome: Outcome = Outcome.REFUSED, **more: Any) -> types_pb2.Error:
     return types_pb2.Error(reason=int(reason), outcome=int(outcome), message="scripted", **more)
+
+
+def tolerate_silence(stream: NodeStream) -> None:
+    """Keeps the client from giving up a node that holds its answers, and with them its pongs."""
+    stream.liveness.allow_for("the test", silences=10, now=asyncio.get_running_loop().time())
 
 
 class Group:
@@ -96,7 +108,7 @@ class ScriptedNode:
         self.watch_starts: list[pb.WatchStart] = []
         self.script: Script = lambda _: None
         self.window = 64
-        self.answers_pings = True
+        self.feature_level = LEVEL_MIN
         self.pings = 0
         self.is_mute = False  # it does not even answer pings
         self.maps_asked = 0
@@ -228,7 +240,8 @@ class ScriptedNode:
             map=self.cluster.map_message(self.groups),
             stamps=stamps,
             frames_in_flight_max=self.window,
-            answers_pings=self.answers_pings,
+            feature_level=self.feature_level,
+            incarnation=INCARNATION,
         )
 
     def _answer(self, session: bytes, frame: pb.StreamRequest, out: asyncio.Queue[Any]) -> bool:
@@ -243,7 +256,7 @@ class ScriptedNode:
                 response.answers.add(node=self.number).results.add(sequence=operation.sequence, error=said)
                 continue
             answers = response.answers.add(node=self.number, leader=group.leader, stamp_ms=group.stamp_ms)
-            if self._must_lead(operation) and group.leader != self.number:
+            if self._must_lead(operation) and group.leader != self.number and not frame.forward:
                 error = refusal(Reason.NOT_LEADER, leader=self.cluster.address(group.leader))
                 answers.results.add(sequence=operation.sequence, error=error)
                 answers.ClearField("stamp_ms")
@@ -295,6 +308,9 @@ class ScriptedNode:
                     over = following is None
                     if not over:
                         response.also.append(following)
+                for each in (response, *response.also):
+                    if each.HasField("point"):
+                        each.point.incarnation = INCARNATION
                 yield response
                 if over:
                     return
@@ -389,14 +405,17 @@ class ScriptedCluster:
         self.nodes = [ScriptedNode(self, i + 1) for i in range(nodes)]
         self.epoch = 1
         self.compacted_below = 0
+        self._without_packing = patch.object(frames, "PACKED_CALLS_MIN", math.inf)
         self._events_sent = {group.number: 0 for group in self.groups}
 
     async def __aenter__(self) -> Self:
+        self._without_packing.start()
         for node in self.nodes:
             await node.start()
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        self._without_packing.stop()
         for node in self.nodes:
             await node.stop()
 

@@ -7,7 +7,7 @@ import pytest
 from holdfast import InvalidError, Level, Reason, RefusedError
 
 from tests.unit.holdfast.scenarios import SCENARIOS
-from tests.unit.holdfast.scripted_node import ScriptedCluster
+from tests.unit.holdfast.scripted_node import ScriptedCluster, tolerate_silence
 from tests.waiting import waiting_until
 
 
@@ -31,7 +31,7 @@ def test_all_client_scenarios_pass_over_the_wire(scenario, cuts):
 def test_calls_of_one_turn_share_a_frame():
     async def run():
         async with ScriptedCluster() as cluster, holdfast.connect(cluster.endpoints) as client:
-            cluster.nodes[0].answers_pings = False  # or a late pong makes the client send the frame again
+            tolerate_silence(client._backend.streams.by_node[1])  # or a late pong repeats the frame
             await asyncio.gather(*(client.put(f"k{n}", "v") for n in range(100)))
             return [len(frame.operations) for frame in cluster.nodes[0].frames]
 

@@ -8,7 +8,7 @@ import pytest
 from holdfast import EventKind, Level, Mark, MarkKind, Reason, RefusedError, WatchPoint
 from holdfast import watch as watch_module
 
-from tests.unit.holdfast.scripted_node import CLUSTER, ScriptedCluster
+from tests.unit.holdfast.scripted_node import CLUSTER, INCARNATION, ScriptedCluster
 from tests.waiting import waiting_until
 
 
@@ -103,8 +103,8 @@ def test_a_watch_over_shards_has_a_part_in_each():
     found, points = asyncio.run(run())
     assert found == [b"1", b"2"]
     assert sorted(points) == [
-        WatchPoint(2, 1, b"", b"m", CLUSTER, 1),
-        WatchPoint(3, 1, b"m", b"", CLUSTER, 1),
+        WatchPoint(2, 1, b"", b"m", CLUSTER, INCARNATION),
+        WatchPoint(3, 1, b"m", b"", CLUSTER, INCARNATION),
     ]
 
 
@@ -304,7 +304,7 @@ def test_a_point_of_another_cluster_is_compacted(or_snapshot):
                 await client.put("a", "2")
                 await anext(watch)
                 own = watch.points
-            assert own == (WatchPoint(2, 2, b"", b"", CLUSTER, 1),)
+            assert own == (WatchPoint(2, 2, b"", b"", CLUSTER, INCARNATION),)
             foreign = own[0]._replace(revision=1, cluster_id="the one before")
             async with client.watch(from_=foreign, or_snapshot=or_snapshot) as watch:
                 return [(await anext(watch)).kind for _ in range(2)], cluster.nodes[0].watch_starts[-1]

@@ -10,7 +10,7 @@ from holdfast._shared import retry
 
 from tests.unit.holdfast import pauses
 from tests.unit.holdfast.reshaped_cluster import ReshapedCluster
-from tests.unit.holdfast.scripted_node import CLUSTER, refusal
+from tests.unit.holdfast.scripted_node import CLUSTER, INCARNATION, refusal
 
 
 async def values(watch, count: int) -> list[bytes | None]:
@@ -53,7 +53,10 @@ def test_after_a_split_two_parts_resume_at_the_old_point():
 
     found, points, sent, waited = asyncio.run(run())
     assert found == [b"1", b"2", b"3", b"4"]
-    assert points == [WatchPoint(10, 3, b"", b"m", CLUSTER, 1), WatchPoint(11, 3, b"m", b"", CLUSTER, 1)]
+    assert points == [
+        WatchPoint(10, 3, b"", b"m", CLUSTER, INCARNATION),
+        WatchPoint(11, 3, b"m", b"", CLUSTER, INCARNATION),
+    ]
     assert sent == [(b"", b"m", 2, 2), (b"m", b"", 2, 2)]
     assert waited == []
 
@@ -83,7 +86,10 @@ def test_after_a_merge_each_part_resumes_at_its_own_point():
 
     found, points, sent = asyncio.run(run())
     assert found == [b"%d" % n for n in range(8)]
-    assert points == [WatchPoint(12, 5, b"", b"m", CLUSTER, 1), WatchPoint(12, 5, b"m", b"", CLUSTER, 1)]
+    assert points == [
+        WatchPoint(12, 5, b"", b"m", CLUSTER, INCARNATION),
+        WatchPoint(12, 5, b"m", b"", CLUSTER, INCARNATION),
+    ]
     assert sorted(sent[:2]) == [(b"", b"m", 2, 3), (b"m", b"", 3, 1)]
     assert sent[2:] == [(b"", b"", 12, 5)]
 
@@ -113,9 +119,9 @@ def test_remaining_source_events_come_before_the_targets_changes():
 
     found, before, middle, after = asyncio.run(run())
     assert found == [b"%d" % n for n in range(5)]
-    assert before == (WatchPoint(2, 1, b"", b"m", CLUSTER, 1),)
-    assert middle == (WatchPoint(2, 3, b"", b"m", CLUSTER, 1),)
-    assert after == (WatchPoint(12, 8, b"", b"m", CLUSTER, 1),)
+    assert before == (WatchPoint(2, 1, b"", b"m", CLUSTER, INCARNATION),)
+    assert middle == (WatchPoint(2, 3, b"", b"m", CLUSTER, INCARNATION),)
+    assert after == (WatchPoint(12, 8, b"", b"m", CLUSTER, INCARNATION),)
 
 
 def test_events_buffered_during_a_split_do_not_count_as_seen():
@@ -141,8 +147,14 @@ def test_events_buffered_during_a_split_do_not_count_as_seen():
             return sorted(points), sorted(later), found
 
     points, later, found = asyncio.run(run())
-    assert points == [WatchPoint(2, 1, b"", b"m", CLUSTER, 1), WatchPoint(2, 1, b"m", b"", CLUSTER, 1)]
-    assert later == [WatchPoint(2, 2, b"", b"m", CLUSTER, 1), WatchPoint(2, 2, b"m", b"", CLUSTER, 1)]
+    assert points == [
+        WatchPoint(2, 1, b"", b"m", CLUSTER, INCARNATION),
+        WatchPoint(2, 1, b"m", b"", CLUSTER, INCARNATION),
+    ]
+    assert later == [
+        WatchPoint(2, 2, b"", b"m", CLUSTER, INCARNATION),
+        WatchPoint(2, 2, b"m", b"", CLUSTER, INCARNATION),
+    ]
     assert found == [b"1", b"1", b"2", b"3", b"2", b"3"]
 
 

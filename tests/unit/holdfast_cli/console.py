@@ -14,10 +14,12 @@ from typing import Any
 import grpc
 from click.testing import CliRunner, Result
 from holdfast._connect import Connecting
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast.testing import FakeClient
 from holdfast.v1 import cache_pb2, placement_pb2, types_pb2
 from holdfast.v1.cache_pb2_grpc import CacheServicer, add_CacheServicer_to_server
-from holdfast.v1.cluster_pb2_grpc import add_ClusterServicer_to_server
+from holdfast.v1.cluster_pb2 import GetStatusResponse
+from holdfast.v1.cluster_pb2_grpc import ClusterServicer, add_ClusterServicer_to_server
 from holdfast.v1.placement_pb2_grpc import PlacementServicer, add_PlacementServicer_to_server
 from holdfast_cli.app import root
 from holdfast_cli.commands import Options
@@ -67,7 +69,7 @@ class ScriptedPlacement(PlacementServicer):
         self._shards, self._nodes, self._replicas = shards, nodes, replicas
         self.leader_elsewhere = ""
         self.placement: Any = None
-        """The placement group. None: an old server that does not report it."""
+        """The placement group. None: the node does not know it."""
         self.placement_replicas: list[Any] = []
 
     def GetMap(self, request, context):  # noqa: N802 gRPC's names
@@ -101,7 +103,14 @@ class _Welcoming(CacheServicer):
 
     def Stream(self, requests, context):  # noqa: N802 gRPC's names
         next(requests, None)
-        yield cache_pb2.StreamResponse(welcome={"cluster_id": "test", "incarnation": 7})
+        yield cache_pb2.StreamResponse(
+            welcome={"cluster_id": "test", "incarnation": 7, "feature_level": LEVEL_MIN}
+        )
+
+
+class _WithoutFindings(ClusterServicer):
+    def GetStatus(self, request, context):  # noqa: N802 gRPC's names
+        return GetStatusResponse()
 
 
 @contextmanager
@@ -111,8 +120,9 @@ def serving(service: ScriptedPlacement, address: str = "127.0.0.1:0") -> Iterato
         server = grpc.server(threads)
         add_PlacementServicer_to_server(service, server)
         add_CacheServicer_to_server(_Welcoming(), server)
-        if hasattr(service, "GetStatus"):
-            add_ClusterServicer_to_server(service, server)
+        add_ClusterServicer_to_server(
+            service if hasattr(service, "GetStatus") else _WithoutFindings(), server
+        )
         port = server.add_insecure_port(address)
         server.start()
         try:

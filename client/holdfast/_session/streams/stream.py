@@ -63,9 +63,6 @@ class StreamListener(Protocol):
     def on_stored(self, stored: Any) -> None:
         """Handles the node's announcement of the key prefixes that consumers now write to a database."""
 
-    def on_feature_level(self, level: int) -> None:
-        """Handles the node's announcement that the cluster's feature level has risen."""
-
     def on_throttled(self, pause_ms: float) -> None:
         """Records that a rate limit is delaying calls at the node, after a pause of `pause_ms`."""
 
@@ -130,9 +127,7 @@ class NodeStream(Link):
         self.backlog: list[Call] = []  # calls that wait for the welcome
         self.outstanding: dict[int, Call | HedgedRead | PackedCalls] = {}
         self._listener = listener
-        self.feature_level = 0
         self.takes_traces = False
-        self.forwards = False
         self.is_awaited = True  # it may be ready soon, so calls are not sent to other nodes yet
         self.is_foreign = False  # it leads to another cluster than its session's
         self.traced: dict[Call, bytes] = {}  # see `Tracer.calls`
@@ -264,8 +259,7 @@ class NodeStream(Link):
 
     def _operations(self, calls: list[Call], frame: Frame) -> list[bytes]:
         parts = []
-        has_columns = self.feature_level >= wire.COLUMNS_LEVEL and not calls[0].is_forwarded
-        may_group = has_columns and len(calls) >= frames.PACKED_CALLS_MIN
+        may_group = not calls[0].is_forwarded and len(calls) >= frames.PACKED_CALLS_MIN
         for batch in frames.grouped(calls) if may_group else (calls,):
             if may_group and len(batch) >= frames.PACKED_CALLS_MIN:
                 sequence = self._listener.next_sequence()
@@ -308,8 +302,6 @@ class NodeStream(Link):
     def _on_welcome(self, first: wire.StreamResponse) -> None:
         welcome = first.welcome
         self.is_awaited = False
-        self.forwards = welcome.forwards
-        self.feature_level = welcome.feature_level
         self.takes_traces = welcome.takes_traces
         self._listener.on_welcome(self, welcome)
         trust_connection_of(self._rpc)
@@ -341,8 +333,6 @@ class NodeStream(Link):
                 self._listener.on_throttled(0)
             if response.HasField("stored"):
                 self._listener.on_stored(response.stored)
-            if response.feature_level:
-                self._listener.on_feature_level(response.feature_level)
         elif self._is_unresponsive:
             self._is_unresponsive = False
             self._listener.on_responsive(self)

@@ -87,7 +87,7 @@ class StreamPool:
                 stream.node = node
                 self.by_node[node] = stream
             self._spawn(self._run(stream, self._router.reconnect_pause_s(node, self._loop.time())))
-        elif node and stream.ready and stream.forwards and node not in self._router.ready:
+        elif node and stream.ready and node not in self._router.ready:
             self._router.mark_lost(node, self._loop.time())  # from here, its address leads to another node
         return stream
 
@@ -212,7 +212,7 @@ class StreamPool:
             self.by_node[stream.node] = stream
         elif known is not stream:
             stream.abandon("there is another stream to this node")
-        self._router.mark_ready(stream.node, forwards=stream.forwards)
+        self._router.mark_ready(stream.node)
         self._changed.set()
 
     def remove(self, stream: NodeStream) -> bool:

@@ -1,6 +1,6 @@
 """Errors that tell the user to delete jobs first.
 
-Nodes make these checks. The command line makes them on behalf of nodes of release 0.3.0.
+Nodes make these checks. A restore makes them too, before it closes a namespace.
 """
 
 from __future__ import annotations

@@ -66,7 +66,7 @@ class Link(ABC):
         self.missed_welcome = False  # the connection was accepted, but no welcome came in time
         self.was_welcomed = False
         self.is_retired = False
-        self.rejection: HoldfastError | None = None  # set if the node rejects the caller's credentials
+        self.rejection: HoldfastError | None = None  # set if the credentials or the cluster are rejected
         self.proxy_denial: HoldfastError | None = None  # set if a proxy at this address denies access
         self.is_connecting = False  # the node has not accepted the connection yet
         self.has_served_watch = False  # whether the node has served a watch on another stream
@@ -184,7 +184,6 @@ class Link(ABC):
         welcome = first.welcome
         self.node = welcome.node
         self._window = max(1, welcome.frames_in_flight_max)
-        self.liveness.can_ping = welcome.answers_pings
         self.target = self._dialer.target(self.address, self._hello, welcome)
         self.liveness.record_message(self._loop.time(), is_answer=True)  # measures the distance to the node
         self.ready = self.was_welcomed = True
@@ -327,7 +326,7 @@ class Link(ABC):
         if not self.was_welcomed and self.has_served_watch and now - self._accepted_at > PROBED_WELCOME_S:
             self.is_unreachable = True
             self.abandon("no welcome in time")
-        elif self.ready and self.liveness.can_ping and not self._in_flight and not self.liveness.is_probed:
+        elif self.ready and not self._in_flight and not self.liveness.is_probed:
             self.liveness.start_probe(now)
             self._must_ping = True
             self._wake_up()
@@ -337,7 +336,7 @@ class Link(ABC):
         """Pings the node like `probe`, but even while answers are outstanding."""
         if not self._in_flight:
             self.probe()
-        elif self.ready and self.liveness.can_ping:
+        elif self.ready:
             self._must_ping = True
             self._wake_up()
 

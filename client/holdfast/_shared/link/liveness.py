@@ -6,8 +6,7 @@
 
 A node that answers pings is kept, however long its answers take: a shard without a leader answers nothing
 until the election ends. A distant or overloaded node gets more time: twice the longest gap between its
-recent messages, and at least two round trips. A node that cannot answer pings (its Welcome says so) is given
-up after HANG_S without an answer.
+recent messages, and at least two round trips.
 
 A large message on a slow link looks like silence too, at whichever node. So a call that has lost several
 connections to silence gets more time with each loss, up to TRANSFER_S_MAX.
@@ -33,7 +32,6 @@ PING_AFTER_S: Final = 0.12
 PONG_S: Final = 0.16
 TIMEOUT_S_MAX: Final = 1.0  # upper bound of the two above, however slow the node was
 IDLE_PONG_S: Final = 0.6
-HANG_S: Final = 1.0  # almost twice the longest election timeout of the default configuration
 SLACK_MAX: Final = 4.0
 TRANSFER_S_MAX: Final = 16.0  # enough for the largest value at 100 kB/s
 
@@ -56,8 +54,6 @@ class PeerLiveness:
     """Tracks whether the node on one connection still responds, and decides when to ping or abandon it."""
 
     def __init__(self) -> None:
-        self.can_ping = False
-        """Whether the node answers pings."""
         self.slack = 1.0
         """A multiplier for the node's timeouts. It is above 1 after a failure, as recovery may be slow."""
         self.heard_at = 0.0
@@ -139,9 +135,6 @@ class PeerLiveness:
         self._checked_at = now
         unanswered = now - self._answered_at
         hedge = unanswered > max(HEDGE_AFTER_S, 2 * self.round_trip_s)
-        if not self.can_ping:
-            limit = HANG_S * self.slack
-            return LivenessAction(hedge, failure=f"no answer for {limit:.1f} s" if unanswered > limit else "")
         if self._pinged_at is None:
             ping = now - self.heard_at > self._timeout_s(PING_AFTER_S)
             self._pinged_at = now if ping else None

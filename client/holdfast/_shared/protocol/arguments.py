@@ -283,7 +283,7 @@ class Step:
 
     @classmethod
     def remove(cls, key: str | bytes, *, if_revision: int | None = None) -> Step:
-        """Deletes the key and, with write-behind, its database row. Requires feature level 4."""
+        """Deletes the key and, with write-behind, its database row."""
         check_put_conditions(if_revision, False, False)
         return cls("remove", key_bytes(key, "txn.key"), if_revision=if_revision)
 

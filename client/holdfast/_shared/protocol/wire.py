@@ -50,8 +50,6 @@ Kind = bytes | tuple[bytes, int]
 
 Such a put is encoded only when it is sent, because it may become part of a PutMany.
 """
-COLUMNS_LEVEL = 3
-"""The feature level of GetMany, PutMany and WatchProbe."""
 
 PING = StreamRequest(ping=True).SerializeToString()
 """A frame without operations that asks the node for a pong."""

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from holdfast.v1.placement_pb2 import Node, Plan, ReplicaStatus
 
 PLANS_MAX: Final = 1000
-"""The highest limit that ListPlans accepts, in all releases."""
+"""The highest limit that ListPlans accepts."""
 REPORT_VALID_MS: Final = 2000
 """The highest Node.heard_ms_ago at which a node's report is valid, as placement.proto defines it."""
 _ROLES: Final = dict(enumerate(("unspecified", "follower", "candidate", "leader", "stopped")))
@@ -60,7 +60,7 @@ class Overview:
         shards: All shards of the map.
         replicas: The shard and placement replicas on all nodes that answered. While a group moves, its old
             replicas are among them, under their old group id.
-        placement: The placement group in the form of a shard, or None if the server is too old to report it.
+        placement: The placement group in the form of a shard, or None if the node does not know it.
         unanswered: The nodes that did not answer, each with a reason that is phrased to follow the node's
             name.
         reported: The problems that nodes have found themselves, each with its node.

@@ -27,9 +27,7 @@ def sums_of(counts: NamespaceCounts) -> Sums:
     for refusals in counts.refusals:
         sums["refusals"] += refusals.count
         sums["refusals", f"limits.{refusals.limit}" if refusals.limit else refusals.reason] += refusals.count
-    causes = dict(counts.evictions_by_cause)
-    causes["unknown"] = counts.evictions - sum(causes.values())  # on nodes of earlier releases
-    sums.update({("evictions", cause): count for cause, count in causes.items() if count})
+    sums.update({("evictions", cause): count for cause, count in counts.evictions_by_cause.items() if count})
     return sums
 
 

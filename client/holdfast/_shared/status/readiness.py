@@ -7,11 +7,14 @@ from typing import TYPE_CHECKING, Final
 
 from holdfast._shared.status.overview import Overview, node_state
 from holdfast._shared.status.problems import group_name
+from holdfast.errors import HoldfastError, Reason
 
 if TYPE_CHECKING:
     from holdfast.shardmap import Shard
 
 NAMED_MAX: Final = 3
+UNSAFE_FIELD: Final = "force"
+"""The `field` of the error with which a cordon is refused while its host cannot stop."""
 
 
 class Readiness:
@@ -54,6 +57,11 @@ class Readiness:
             if replica.status.applied_index < self._committed[group.group]:
                 return f"is catching up with {group_name(group)}"
         return ""
+
+
+def is_unsafe(failure: HoldfastError) -> bool:
+    """Returns whether a cordon was refused because the host cannot stop yet."""
+    return failure.reason is Reason.CONDITION_FAILED and failure.field == UNSAFE_FIELD
 
 
 def first_few(texts: list[str], separator: str) -> str:

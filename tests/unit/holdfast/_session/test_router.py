@@ -56,13 +56,17 @@ def test_a_node_that_does_not_lead_is_not_asked_again():
     assert {made.leader_of(here, 0.0, tried=1 << 3) for _ in range(6)} == {1, 2}
 
 
-def test_a_hint_at_a_node_that_just_failed_is_not_followed():
-    """Followers name a dead leader for a while."""
+def test_a_hint_at_a_node_that_just_failed_is_followed_only_through_another_node():
+    """Followers name a dead leader for a while, but this client may also be the only one that is cut off."""
     made, here = router(shard(leader=1)), shard(leader=1)
     made.mark_lost(1, 10.0)
 
+    assert made.not_leader(here, 2, "n1:1", 10.0)
+    assert made.distant_leader(here, 10.0) == 1
+
+    made.mark_lost(2, 10.0)
+    made.mark_lost(3, 10.0)
     assert not made.not_leader(here, 2, "n1:1", 10.0)
-    assert made.leader_of(here, 10.0, tried=1 << 2) == 3
 
 
 def test_reads_are_spread_over_ready_replicas():
@@ -139,12 +143,12 @@ def test_reports_that_name_an_unresponsive_node_as_leader_are_ignored():
     made.learn_leader(here.group, 1, 1)
     made.mark_lost(1, 10.0, was_unresponsive=True)
 
-    assert not made.not_leader(here, 2, here.address_of(1), 10.5)
-    assert made.leader_of(here, 10.5) != 1
+    assert not made.not_leader(here, 2, here.address_of(1), 10.4)
+    assert made.leader_of(here, 10.4) != 1
 
     made.mark_ready(1)
-    assert made.not_leader(here, 2, here.address_of(1), 10.5)
-    assert made.leader_of(here, 10.5) == 1
+    assert made.not_leader(here, 2, here.address_of(1), 10.4)
+    assert made.leader_of(here, 10.4) == 1
 
 
 def test_clients_start_with_different_replicas():

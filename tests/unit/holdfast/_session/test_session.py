@@ -10,7 +10,7 @@ from holdfast._shared.link.liveness import LivenessAction
 from holdfast._shared.system import elapsed_ms
 from holdfast.token import TokenEntry
 
-from tests.unit.holdfast.scripted_node import STAMP_MS, Group, ScriptedCluster, refusal
+from tests.unit.holdfast.scripted_node import STAMP_MS, Group, ScriptedCluster, refusal, tolerate_silence
 from tests.waiting import waiting_until
 
 
@@ -83,14 +83,12 @@ def test_other_replicas_are_asked_if_the_leader_cannot_act(reason):
     assert (result.revision, applied) == (2, 2)
 
 
-@pytest.mark.parametrize("answers_pings", [True, False], ids=["mute", "knows no pings"])
-def test_a_hung_leader_is_given_up_with_its_connection(answers_pings):
+def test_a_hung_leader_is_given_up_with_its_connection():
     """Long before the deadline. A new stream on the same connection would hang too."""
 
     async def run():
         async with ScriptedCluster(2) as cluster:
             first = cluster.nodes[0]
-            first.answers_pings = answers_pings
             async with holdfast.connect(cluster.endpoints) as client:
                 await client.put("k", "1")
                 first.script = lambda _: "silent"
@@ -154,7 +152,7 @@ def test_reads_of_an_unresponsive_node_are_hedged():
                 while not all(node.frames for node in both):  # both streams are open
                     await client.get("k", level=Level.ANY)
             client._backend.streams.by_node[1].liveness.check = lambda _: LivenessAction()  # never suspected
-            client._backend.streams.by_node[2].liveness.can_ping = False  # it would hold pongs too
+            tolerate_silence(client._backend.streams.by_node[2])
             held = both[1].held = asyncio.Event()
             before = len(both[1].frames)
             read = [await client.get("k", level=Level.ANY, timeout_s=30) for _ in range(20)]
@@ -178,7 +176,7 @@ def test_a_read_is_not_hedged_without_another_replica():
     async def run():
         async with ScriptedCluster(1) as cluster, holdfast.connect(cluster.endpoints) as client:
             await client.put("k", "1")
-            client._backend.streams.by_node[1].liveness.can_ping = False  # it would hold pongs too
+            tolerate_silence(client._backend.streams.by_node[1])
             held = cluster.nodes[0].held = asyncio.Event()
             before = len(cluster.nodes[0].frames)
             reading = asyncio.ensure_future(client.get("k", level=Level.ANY, timeout_s=30))
@@ -479,7 +477,7 @@ def test_with_a_full_token_session_reads_are_linearizable():
     assert asyncio.run(run()).get.level in {0, 1}
 
 
-def test_a_leader_that_has_returned_is_used_while_it_is_still_suspect(monkeypatch):
+def test_a_leader_that_is_still_suspect_is_reached_through_a_follower(monkeypatch):
     """After an outage all nodes are suspect, and the first one to answer is often a follower."""
     monkeypatch.setattr(router, "SUSPECT_S_MIN", 600.0)
     monkeypatch.setattr(router, "SUSPECT_S_MAX", 600.0)
@@ -488,9 +486,7 @@ def test_a_leader_that_has_returned_is_used_while_it_is_still_suspect(monkeypatc
         async with ScriptedCluster(2) as cluster, holdfast.connect(cluster.endpoints[1]) as client:
             leader, follower = cluster.nodes
             await leader.stop()
-            writing = asyncio.ensure_future(client.put("k", "v", timeout_s=10))
-            await follower.until(lambda: len(follower.operations) > 3)
-            await leader.start()
-            await writing
+            await client.put("k", "v", timeout_s=10)
+            assert follower.frames[-1].forward
 
     asyncio.run(run())

@@ -136,7 +136,7 @@ def test_a_creation_or_deletion_waits_until_the_nodes_know_it(exists):
 
     service = Late(
         CreateNamespace=pb.CreateNamespaceResponse(namespace={"name": "new"}),
-        DeleteNamespace=pb.DeleteNamespaceResponse(knows_jobs=True),
+        DeleteNamespace=pb.DeleteNamespaceResponse(),
     )
     with serving(service) as address, holdfast.admin.connect_blocking(address, timeout_s=30) as admin:
         (admin.create_namespace if exists else admin.delete_namespace)("new")

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast.errors import Reason
 from holdfast.v1 import placement_pb2 as pb
 from holdfast.v1.cluster_pb2 import GetStatusResponse
 from holdfast.v1.cluster_pb2_grpc import ClusterServicer
-from holdfast_node.feature_levels import FEATURES, LEVEL_MAX
+from holdfast_node.feature_levels import LEVEL_MAX
 
 from tests.unit.holdfast_cli.console import Console, ScriptedPlacement, serving, shard
 from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin, plan, refusal
@@ -27,12 +28,6 @@ def test_status_shows_running_plans():
     assert "1 plan running" in result.stderr
     assert [entry["id"] for entry in fields["plans"]] == [7]
     assert set(fields) == {"cluster_id", "epoch", "nodes", "shards", "placement", "plans", "unanswered"}
-
-
-def test_status_of_an_older_server_has_no_plans():
-    """The JSON has null for the plans; it is not an error."""
-    with serving(ScriptedPlacement([shard()], [pb.Node(id=1, state=UP)], [])) as address:
-        assert Console().json("cluster", "status", "--endpoints", address)["plans"] is None
 
 
 def test_health_of_a_cluster_that_does_not_answer_is_exit_code_1():
@@ -82,14 +77,13 @@ def test_status_works_without_a_leader_of_the_placement_group():
 @pytest.mark.parametrize(
     ("active", "following", "told", "shown"),
     [
-        (3, 4, (), FEATURES[4][0]),
-        (3, 5, FEATURES[4], FEATURES[5][0]),
+        (LEVEL_MIN - 1, LEVEL_MIN, ("told by the node",), "told by the node"),
         (LEVEL_MAX, LEVEL_MAX + 1, ("news",), "news"),
         (LEVEL_MAX, LEVEL_MAX + 1, (), "features that this version of the command does not know"),
     ],
 )
 def test_upgrade_tells_what_a_level_brings_whoever_answers(active, following, told, shown):
-    """An older node knows the number of the next level, but not its features."""
+    """The command knows only the levels between the floor and its own highest one."""
     answer = pb.GetUpgradeResponse(upgrade={"active_level": active, "next_level": following, "brings": told})
     with serving(ScriptedAdmin(GetUpgrade=answer)) as address:
         assert f"  - {shown}" in Console().run("cluster", "upgrade", "--endpoints", address).stderr

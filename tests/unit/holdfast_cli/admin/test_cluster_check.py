@@ -109,8 +109,8 @@ def test_a_node_that_is_down_and_a_shard_that_was_not_compared_are_exit_code_1(c
     )
 
 
-def test_a_server_without_a_planner_is_still_checked(checked):
-    """The output names the checks that an old server does not support. They are no problem."""
+def test_a_cluster_whose_planner_does_not_answer_is_still_checked(checked):
+    """The output names the checks that were skipped. They are no problem."""
     service = alone()
     result = checked(ScriptedPlacement(service._shards, service._nodes, service._replicas))
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 from holdfast._admin import polling, survey
-from holdfast._shared.protocol.shard_messages import shard_message, shard_of
-from holdfast._shared.status import cordons
+from holdfast._shared.hosts import is_named
+from holdfast._shared.protocol.shard_messages import shard_of
 from holdfast._shared.status.overview import NodeReplica, Overview
 from holdfast.errors import Reason
 from holdfast.types import Outcome
@@ -30,12 +30,14 @@ def nodes(changes=None):
 
 
 def cluster(changes=None, **scripts):
-    """Like release 0.5.0, it lacks CordonHost unless the test gives it an answer."""
+    def cordon_host(request):
+        return pb.CordonHostResponse(nodes=[each for each in nodes() if is_named(request.host, each.address)])
 
     def changed(kind):
         return lambda request: kind(node=pb.Node(id=request.node))
 
     usual = {"SetNode": changed(pb.SetNodeResponse), "RemoveNode": changed(pb.RemoveNodeResponse)}
+    usual["CordonHost"] = cordon_host
     usual["ListPlans"] = pb.ListPlansResponse()
     return ScriptedAdmin(nodes=nodes(changes), **usual | scripts)
 
@@ -63,10 +65,6 @@ def changes_at(service):
     ]
 
 
-def cluster_like(found):
-    return ScriptedAdmin(map(shard_message, found.shards), found.nodes, **cluster().scripts)
-
-
 @pytest.fixture
 def overviews(monkeypatch):
     """What successive surveys find. The last one repeats."""
@@ -79,7 +77,6 @@ def overviews(monkeypatch):
     monkeypatch.setattr(polling, "POLL_S", 0.001)
     monkeypatch.setattr(node_cordon, "SETTLE_S", 0)
     monkeypatch.setattr(node_cordon, "RETRY_PAUSE_S", 0)
-    monkeypatch.setattr(cordons, "CATCH_UP_S", 0)
     return found
 
 
@@ -90,7 +87,7 @@ def run(service, line):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("overviews")
-@pytest.mark.parametrize("verb", ["cordon", "uncordon", "drain", "remove"])
+@pytest.mark.parametrize("verb", ["uncordon", "drain", "remove"])
 @pytest.mark.parametrize(
     ("name", "ids"),
     [
@@ -110,18 +107,18 @@ def test_all_verbs_find_the_same_nodes(verb, name, ids):
 def test_a_dry_run_changes_no_node_of_the_host(verb):
     result = run(service := cluster(), f"node {verb} cache-3 --dry-run")
 
-    assert (result.exit_code, {request.dry_run for request in changes_at(service)}) == (0, {True})
+    sent = [*changes_at(service), *service.requests("CordonHost")]
+    assert (result.exit_code, {request.dry_run for request in sent}) == (0, {True})
 
 
 @pytest.mark.usefixtures("overviews")
-@pytest.mark.parametrize(("verb", "successes"), [("cordon", 2), ("uncordon", 1), ("drain", 2), ("drain", 3)])
+@pytest.mark.parametrize(("verb", "successes"), [("uncordon", 1), ("drain", 2), ("drain", 3)])
 def test_a_failure_halfway_is_not_reported_as_a_refusal(verb, successes):
     answers = [*[pb.SetNodeResponse()] * successes, refusal(Reason.CONDITION_FAILED)]
 
     result = run(cluster(SetNode=answers), f"node {verb} cache-3")
 
-    advice = "Do not stop the host" if verb == "cordon" else "Run the command again"
-    assert (result.exit_code, advice in result.stderr) == (4, True)
+    assert (result.exit_code, "Run the command again" in result.stderr) == (4, True)
     assert "nothing was changed" not in result.stderr
 
 
@@ -150,42 +147,34 @@ def test_no_node_of_a_host_is_removed_if_one_cannot_go():
     assert "holdfast node drain cache-3 --wait" in result.stderr
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("found", "says"),
-    [
-        (overview({2: {"state": "STATE_DOWN"}}), "is not up"),
-        (overview({2: {"cordoned_until_ms": FOREVER_MS}}), "is cordoned"),
-        (overview({2: {"disk": "full"}}), "cannot write to its disk"),
-        (overview(applied=(9, 8, 9)), "is catching up"),
-    ],
-)
-def test_a_host_is_not_cordoned_while_a_shard_needs_it(found, says, overviews):
-    overviews[:] = [found]
-
-    refused = run(service := cluster_like(found), "node cordon cache-3")
-    assert (refused.exit_code, f"node 2 (b:7400) {says}" in refused.stderr, changes_at(service)) == (
-        3,
-        True,
-        [],
-    )
-
-    forced = run(service, "node cordon cache-3 --force")
-    assert (forced.exit_code, says in forced.stderr, len(changes_at(service))) == (0, True, 2)
-    assert run(service, "node cordon 3").exit_code == 0, "an id is never checked"
-
-
-def test_a_shard_that_always_needs_the_host_is_only_a_warning(overviews):
-    """Otherwise each restart would need --force, which would hide the other case."""
-    overviews[:] = [overview(applied=(9,))]
-
-    result = run(cluster_like(overviews[0]), "node cordon a")
-
-    assert (result.exit_code, "while it is down: shard 2" in result.stderr) == (0, True)
-
-
 UNSAFE = refusal(Reason.CONDITION_FAILED, field="force", message="b is cordoned")
 INTERRUPTED = refusal(Reason.LEADERSHIP_LOST, Outcome.UNKNOWN)
+
+
+@pytest.mark.usefixtures("overviews")
+def test_a_host_that_a_shard_needs_is_refused_but_an_id_is_never_checked():
+    refused = run(service := cluster(CordonHost=UNSAFE), "node cordon cache-3")
+
+    assert (refused.exit_code, "b is cordoned" in refused.stderr, changes_at(service)) == (3, True, [])
+    assert run(service, "node cordon 3").exit_code == 0
+
+
+@pytest.mark.usefixtures("overviews")
+def test_a_forced_cordon_prints_the_warnings_of_the_cluster():
+    service = cluster(CordonHost=pb.CordonHostResponse(nodes=[{"id": 1}], warnings=["b is not up"]))
+
+    forced = run(service, "node cordon a --force")
+
+    assert (forced.exit_code, "b is not up" in forced.stderr) == (0, True)
+    assert [request.force for request in service.requests("CordonHost")] == [True]
+
+
+@pytest.mark.usefixtures("overviews")
+def test_a_cordon_that_fails_halfway_is_not_reported_as_a_refusal():
+    result = run(cluster(CordonHost=refusal(Reason.CONDITION_FAILED, Outcome.UNKNOWN)), "node cordon cache-3")
+
+    assert (result.exit_code, "Do not stop the host" in result.stderr) == (4, True)
+    assert "nothing was changed" not in result.stderr
 
 
 @pytest.mark.usefixtures("overviews")
@@ -263,15 +252,15 @@ def test_lists_name_hosts():
     assert "host cache-3: nodes 3, 4" in run(cluster(), "node list").stderr
 
 
-def test_the_events_of_a_host_are_chosen_even_if_the_node_ignores_the_host(monkeypatch):
-    """As one of 0.4.0 does, which sends no addresses either."""
-
-    async def list_events(*_):
-        return ListEventsResponse(events=[{"node": node, "text": f"about-{node}"} for node in (1, 4, 0)])
+def test_a_host_is_unknown_only_if_it_has_neither_nodes_nor_events(monkeypatch):
+    async def list_events(_admin, request):
+        events = [{"node": 9, "address": "removed:7400", "text": "about-9"}]
+        return ListEventsResponse(events=events if request.host == "removed" else [])
 
     monkeypatch.setattr("holdfast._admin.connection.Connection.list_events", list_events)
 
-    rows = run(cluster(), "cluster events --node cache-3").stdout.splitlines()[1:]
+    rows = run(cluster(), "cluster events --node removed").stdout.splitlines()[1:]
 
-    assert [row.split()[-2:] for row in rows] == [["cache-3", "about-4"]]
+    assert [row.split()[-2:] for row in rows] == [["removed", "about-9"]]
+    assert run(cluster(), "cluster events --node cache-3").exit_code == 0
     assert run(cluster(), "cluster events --node cache-9").exit_code == 3

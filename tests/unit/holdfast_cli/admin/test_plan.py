@@ -130,7 +130,7 @@ def test_a_dry_run_of_cancel_accepts_the_phases_that_the_cluster_accepts(phase):
 
 
 def test_op_is_the_former_name_and_is_offered_nowhere():
-    """Scripts of earlier releases get the same JSON and exit codes."""
+    """The alias gives the same JSON and exit codes."""
     service = ScriptedAdmin(ListPlans=listed(plan()), GetPlan=refusal(), CancelPlan=refusal())
     for words in (("list",), ("history",), ("show", "9"), ("cancel", "9")):
         old, new = (ask(service, noun, *words, "-o", "json") for noun in ("op", "plan"))

@@ -11,8 +11,8 @@ from holdfast_cli.backup.permissions import namespace_settings, should_restore_u
 SAVED = pb.Catalog(incarnation=7, access={"user/ann": b"ann"}, access_enabled=True)
 
 
-def cluster(incarnation=8, access_enabled=True, feature_level=4, **fields):
-    catalog = pb.Catalog(incarnation=incarnation, access_enabled=access_enabled, feature_level=feature_level)
+def cluster(incarnation=8, access_enabled=True, **fields):
+    catalog = pb.Catalog(incarnation=incarnation, access_enabled=access_enabled)
     catalog.access.update(fields.pop("access", {}))
     return pb.GetCatalogResponse(catalog=catalog, **fields)
 
@@ -27,7 +27,6 @@ def cluster(incarnation=8, access_enabled=True, feature_level=4, **fields):
         (cluster(), None, True, "that this cluster lacks"),
         (cluster(), None, False, False),
         (cluster(), True, True, True),
-        (cluster(feature_level=3), True, True, "feature level 4"),
         (cluster(access=SAVED.access), None, True, False),
         (cluster(incarnation=7), None, True, False),
     ],

@@ -91,7 +91,7 @@ def test_a_fleet_gets_its_certificates_with_one_command():
     assert second == [row | {"created": False} for row in first]
     assert len({row["file"].lower() for row in first}) == len(NAMES)
     assert {(row["user"], row["device"]) for row in shown} == {("lamps", name) for name in NAMES}
-    assert not any(USER_NAME.fullmatch(row["name"]) for row in shown), "an older node would see a user"
+    assert not any(USER_NAME.fullmatch(row["name"]) for row in shown), "it could be mistaken for a user"
     assert all(row["name"] == spelling(row["device"]) or "#" in row["name"] for row in shown), (
         "a broker would see another device"
     )

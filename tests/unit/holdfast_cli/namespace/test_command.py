@@ -23,7 +23,7 @@ def service():
         ListNamespaces=pb.ListNamespacesResponse(namespaces=[FLEET, pb.Namespace(name="default")]),
         CreateNamespace=pb.CreateNamespaceResponse(namespace=FLEET),
         SetNamespace=pb.SetNamespaceResponse(namespace=FLEET, explanation="its budget doubles"),
-        DeleteNamespace=pb.DeleteNamespaceResponse(namespace=FLEET, knows_jobs=True),
+        DeleteNamespace=pb.DeleteNamespaceResponse(namespace=FLEET),
     )
 
 
@@ -49,17 +49,15 @@ def test_create_sends_every_option():
     assert scripted.requests("CreateNamespace") == [pb.CreateNamespaceRequest(namespace=wanted, shards=8)]
 
 
-def test_create_asks_for_the_default_policy_and_accepts_clock():
-    """A cluster of an earlier release ignores the field."""
+def test_create_asks_for_the_default_policy():
     scripted = service()
 
     assert ask(scripted, "create", "fleet").exit_code == 0
     assert scripted.requests("CreateNamespace")[0].namespace.eviction_policy == "default"
 
 
-def test_a_policy_that_the_cluster_ignores_is_an_error():
-    """And so are options that contradict each other. The help names every policy."""
-    assert "older release" in ask(service(), "set", "fleet", "--eviction", "lru").stderr
+def test_options_of_eviction_that_contradict_each_other_are_an_error():
+    """The help names every policy."""
     assert ask(service(), "set", "fleet", "--eviction", "lru", "--noevict").exit_code == 2
     assert all(name in Console().run("namespace", "set", "--help").stdout for name in POLICIES)
 
@@ -147,14 +145,6 @@ def test_a_limit_of_zero_or_without_a_unit_is_refused_locally(option, value, adv
     assert (result.exit_code, advice in result.stderr) == (2, True)
 
 
-def test_limits_that_an_older_cluster_ignores_are_an_error():
-    """It skips the fields that it does not know, and answers without them."""
-    for verb in ("create", "set"):
-        result = ask(service(), verb, "fleet", "--max-keys", "5")
-
-        assert (result.exit_code, "ignored the limits" in result.stderr) == (1, True)
-
-
 def test_list_and_show_have_the_promised_fields():
     """Ordered by name. A default budget is null, and the default eviction is named."""
     with serving(service()) as address:
@@ -193,9 +183,7 @@ def test_a_namespace_is_deleted_only_when_its_name_is_repeated():
     assert ask(scripted, "delete", "fleet", "--confirm", "fleat").exit_code == 2
     assert scripted.asked == []
     assert ask(scripted, "delete", "fleet", "--confirm", "fleet").exit_code == 0
-    assert scripted.requests("DeleteNamespace") == [
-        pb.DeleteNamespaceRequest(name="fleet", confirm="fleet", dry_run=dry_run) for dry_run in (True, False)
-    ]
+    assert scripted.requests("DeleteNamespace") == [pb.DeleteNamespaceRequest(name="fleet", confirm="fleet")]
 
 
 def test_on_a_terminal_delete_asks_for_the_name(monkeypatch):

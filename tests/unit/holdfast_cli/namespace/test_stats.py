@@ -60,7 +60,7 @@ def test_a_sum_that_lacks_a_node_is_not_given_as_the_total():
     assert (found["watches"], found["total"]["reads"], found["partial"]) == (0, 800, None)
 
 
-def test_an_earlier_release_has_unknown_figures():
+def test_figures_that_cannot_be_fetched_are_unknown():
     """The settings are shown all the same."""
     found, text = show()
 

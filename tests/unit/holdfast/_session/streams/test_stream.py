@@ -11,7 +11,7 @@ from holdfast._session.streams.stream import FRAME_BYTES_MAX
 from holdfast._shared.link import liveness, pacing
 from holdfast._shared.link.liveness import LivenessAction
 
-from tests.unit.holdfast.scripted_node import ScriptedCluster
+from tests.unit.holdfast.scripted_node import ScriptedCluster, tolerate_silence
 from tests.waiting import waiting_until
 
 
@@ -48,7 +48,7 @@ def frames_under_way(pause_s: float, monkeypatch) -> tuple[list[bytes], list[byt
     async def run():
         async with ScriptedCluster() as cluster, holdfast.connect(cluster.endpoints) as client:
             node, line = cluster.nodes[0], client._backend.streams.by_node[1]
-            line.liveness.can_ping = False  # it would hold pongs too
+            tolerate_silence(line)
             node.held = asyncio.Event()
             calls = [asyncio.ensure_future(client.put("first", "v"))]
             await node.until(lambda: node.frames)
@@ -276,7 +276,7 @@ def test_a_call_that_would_wait_too_long_is_refused(monkeypatch):
         cluster.nodes[0].window = 1
         async with cluster, holdfast.connect(cluster.endpoints) as client:
             node, line = cluster.nodes[0], client._backend.streams.by_node[1]
-            line.liveness.can_ping = False  # it would hold pongs too
+            tolerate_silence(line)
             node.held = asyncio.Event()
             sent = asyncio.ensure_future(client.put("k", "v", timeout_s=590))
             await node.until(lambda: node.frames)
@@ -308,7 +308,7 @@ def test_a_delay_that_the_node_did_not_cause_refuses_no_call(why):
         cluster.nodes[0].window = 1
         async with cluster, holdfast.connect(cluster.endpoints) as client:
             node, line = cluster.nodes[0], client._backend.streams.by_node[1]
-            line.liveness.can_ping = False  # it would hold pongs too
+            tolerate_silence(line)
             node.held = asyncio.Event()
             sent = asyncio.ensure_future(client.put("k", "v", timeout_s=590))
             await node.until(lambda: node.frames)

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import pytest
 from holdfast._shared.link.liveness import (
     CHECK_INTERVAL_S,
-    HANG_S,
     HEDGE_AFTER_S,
     IDLE_PONG_S,
     PING_AFTER_S,
@@ -16,10 +14,9 @@ from holdfast._shared.link.liveness import (
 )
 
 
-def owing(*, can_ping: bool = True) -> PeerLiveness:
+def owing() -> PeerLiveness:
     """A node that has owed an answer since second 0."""
     made = PeerLiveness()
-    made.can_ping = can_ping
     made.expect_answer(0.0)
     made.start_checks(0.0)
     return made
@@ -73,14 +70,6 @@ def test_a_node_that_answers_pings_is_never_given_up():
             pings += 1
             made.record_message(now, is_answer=False)
     assert pings > 20
-
-
-def test_a_node_without_pings_is_given_up_when_answers_are_missing():
-    """It is never pinged."""
-    seen = looks(owing(can_ping=False), 3.0)
-
-    assert not any(look.ping for _, look in seen)
-    assert seen[-1][0] == pytest.approx(HANG_S, abs=2 * CHECK_INTERVAL_S)
 
 
 def test_a_node_that_was_slow_gets_twice_that_time():

@@ -2,10 +2,9 @@
 
 A request is checked, stored, and checked again before it is granted. Of two conflicting requests, the one
 that is stored later sees the other in its second check, so they are never both granted. This holds across
-changes of the placement leader and needs no feature level, so it also protects a rolling upgrade.
+changes of the placement leader.
 
-The placement leader runs this for one request at a time, so that one of several competing hosts wins. If the
-leader's release lacks `CordonHost`, the command line runs it instead, and all competitors may have to retry.
+The placement leader runs this for one request at a time, so that one of several competing hosts wins.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from holdfast._shared.hosts import host_of, is_named
 from holdfast._shared.protocol.shard_messages import shard_of
 from holdfast._shared.status.overview import Overview
 from holdfast._shared.status.problems import group_name
-from holdfast._shared.status.readiness import Readiness, first_few
+from holdfast._shared.status.readiness import UNSAFE_FIELD, Readiness, first_few, is_unsafe
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Shard
 from holdfast.types import Outcome
@@ -28,7 +27,6 @@ from holdfast.v1 import placement_pb2 as pb
 CATCH_UP_S: Final = 1.0
 """How long a request waits for followers, which are always slightly behind under load."""
 SURVEY_PAUSE_S: Final = 0.2
-_UNSAFE_FIELD: Final = "force"
 
 
 class Layout(NamedTuple):
@@ -69,11 +67,6 @@ class Cluster(Protocol):
 def planned_groups(plans: Iterable[pb.Plan]) -> list[Shard]:
     """Returns the Raft groups that these unfinished plans are about to add to the shard map."""
     return [shard_of(group) for plan in plans if plan.phase != plan.PHASE_RETIRE for group in plan.targets]
-
-
-def is_unsafe(failure: HoldfastError) -> bool:
-    """Returns whether a cordon was refused because the host cannot stop yet."""
-    return failure.reason is Reason.CONDITION_FAILED and failure.field == _UNSAFE_FIELD
 
 
 async def cordon_host(
@@ -162,7 +155,7 @@ class _MajorityCheck:
         if obstacles := list(self._obstacles(layout)):
             warnings.append(f"without {host}, {first_few(obstacles, '; ')}")
             if not self._request.force:
-                raise error(Reason.CONDITION_FAILED, warnings[0], field=_UNSAFE_FIELD)
+                raise error(Reason.CONDITION_FAILED, warnings[0], field=UNSAFE_FIELD)
         if dependent := [group_name(group) for group in layout.groups if self._always_needs_host(group)]:
             warnings.append(
                 f"these have no majority without {host}, and will be unavailable while it is down:"
@@ -185,7 +178,7 @@ class _MajorityCheck:
             f"{host} is already cordoned or draining; `holdfast node uncordon {host}` ends that for everyone"
         )
         if self._request.exclusive:
-            raise error(Reason.CONDITION_FAILED, text, field=_UNSAFE_FIELD)
+            raise error(Reason.CONDITION_FAILED, text, field=UNSAFE_FIELD)
         return [text]
 
     def _obstacles(self, layout: Layout) -> Iterator[str]:
