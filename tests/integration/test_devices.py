@@ -106,6 +106,24 @@ def test_the_guides_work(cluster, stubs):
             call(stub, "Update", "lamp-17", desired='{"brightness":120}')
 
 
+def test_a_history_outlasts_its_device_and_says_what_it_leaves_out(cluster, devices):
+    def history(words):
+        return shell(cluster, f"holdfast device history {words} -n fleet 2>&1 || true")
+
+    for value in (1, 2, 3):
+        devices.update("past", {f"f{number}": value for number in range(400)})
+    devices.delete("past")
+
+    (row,) = command(cluster, "device history past --limit 1 -n fleet")
+    assert list(row) == ["revision", "time_ms", "section", "path", "value", "author", "previous"]
+    assert (row["section"], row["value"], row["previous"]) == ("desired", None, 3)
+    assert len(command(cluster, "device history past --limit 5000 -n fleet")) == 1000
+    assert "raise --limit" in history("past")
+    assert "at most 1000 rows" in history("past --limit 5000")
+    assert command(cluster, "device history past --section labels -n fleet") == []
+    assert "has no device 'never'" in history("never --section labels")
+
+
 def test_the_command_line_keeps_text_as_text(cluster, devices):
     """In names, values and labels. It guesses no number, and unset creates nothing."""
     odd = "<b>[red]\x1b[2J\x9b\u202e灯"

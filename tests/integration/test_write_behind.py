@@ -109,6 +109,29 @@ def test_a_copy_writes_and_removals_reach_the_table_but_no_invalidation(site):
     assert site.sql("SELECT * FROM users") == [(1, "copied"), (2, "newer than its fill"), (4, None)]
 
 
+def test_a_stored_job_runs_with_options_that_the_command_no_longer_takes(site):
+    site.sql("CREATE TABLE former (key TEXT PRIMARY KEY, value INTEGER)")
+    create = "write-behind create former -n former --table former"
+    risks = ["changing-triggers", "converted-values", "old-level"]
+
+    async def store_as_0_7_0_did():
+        async with holdfast.connect(site.cluster.endpoints, timeout_s=60) as client:
+            jobs = Jobs(client)
+            job = (await jobs.get("former", "former")).job
+            mapping = job.settings["mapping"] | {"accepts": risks, "rounds": True}
+            await jobs.change(job, settings=job.settings | {"mapping": mapping, "copy_number": 1})
+
+    with site.client("former") as client:
+        for risk in risks:
+            assert "is not one of" in site.run(f"{create} --accept {risk}", USAGE)["error"]
+        site.run(create)
+        site.run("job pause former")
+        asyncio.run(store_as_0_7_0_did())
+        site.run("job resume former")
+        stored(client, "k", "2.75")
+    assert site.sql("SELECT * FROM former") == [("k", 3)]
+
+
 def test_devices_have_rows_until_they_are_deleted(site):
     """The schema of the namespace is no device."""
     with site.client("fleet", "--eviction noevict") as client:
