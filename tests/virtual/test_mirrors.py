@@ -7,19 +7,28 @@ from __future__ import annotations
 
 import asyncio
 import re
+from dataclasses import asdict
 from functools import partial
 
 import grpc
 import holdfast
 import pytest
 from holdfast import Level, Reason
+from holdfast._shared import floor
 from holdfast._shared.cached_values import LOADING
+from holdfast._shared.jobs.records import Job
 from holdfast._shared.protocol import wire
 from holdfast.patterns import Cached
 from holdfast.v1 import cache_pb2, devices_pb2
 from holdfast.v1.types_pb2 import Mirror
+from holdfast_node.rpc.cache.stream import CacheStream
+from holdfast_worker.destinations import Cluster
+from holdfast_worker.mirror import job as mirror_job
+from holdfast_worker.mirror.side import KIND, Settings
+from holdfast_worker.run import RetryError, Run
 
 from tests.virtual.mirrors import CONSUMER, PRIMARY, pair_in
+from tests.virtual.other_clusters import OTHER, second_cluster
 from tests.virtual.scenarios import with_cluster
 from tests.virtual.stubs import error_in, error_of
 from tests.virtual.world import until
@@ -229,6 +238,32 @@ async def test_a_device_has_the_age_of_its_mirror_at_every_level(cluster):
         assert too_old.reason == Reason.LAGGING
     await pair.call("SetSuccessor", namespace="eu", peer="us")
     assert [(await get("eu", **fields)).age_ms for fields in levels] == [2**32 - 1] * 2
+
+
+@with_cluster(1)
+async def test_a_job_names_the_cure_for_a_source_below_the_floor(cluster, monkeypatch):
+    """The worker shows a RetryError in the job's status, and tries again after a pause."""
+    pair, source = await pair_in(cluster), await second_cluster(cluster, OTHER)
+    await pair.follow()
+    page = await pair.round()
+    (consumer,) = await pair.source.changes.list()
+    settings = Settings("eu", OTHER, CONSUMER, consumer.id, page.incarnation, successor="us")
+    job = Job(namespace="us", name=KIND, kind=KIND, destination="eu", settings=asdict(settings))
+    run, welcome = Run(job, pair.mirror, Cluster(source.address)), CacheStream._welcome
+
+    def old_welcome_of_source(stream):
+        message = welcome(stream)
+        if message.cluster_id == OTHER:
+            message.feature_level = floor.LEVEL_MIN - 1
+        return message
+
+    monkeypatch.setattr(CacheStream, "_welcome", old_welcome_of_source)
+
+    with pytest.raises(RetryError, match=f"cannot follow eu: .*{re.escape(floor.CURE)}"):
+        await asyncio.wait_for(mirror_job.work(run), 60)
+    await pair.call("Promote")
+    with pytest.raises(RetryError, match=f"not fenced yet: .*{re.escape(floor.CURE)}"):
+        await asyncio.wait_for(mirror_job.work(run), 60)
 
 
 @with_cluster()

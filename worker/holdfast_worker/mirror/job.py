@@ -12,7 +12,7 @@ import time
 from typing import Any, Final
 
 from holdfast.changes._results import Backlog, backlog_of
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, MethodNotSupportedError
 from holdfast.v1 import placement_pb2, types_pb2
 from holdfast.v1.mirrors_pb2 import MirrorsRenewRequest, MirrorsStatusResponse
 from holdfast.v1.placement_pb2 import Namespace
@@ -256,7 +256,8 @@ class _Job:
     async def _announce_successor(self) -> str:
         """Makes the old primary refuse writes.
 
-        Returns why that has to wait, or an empty string when it is done.
+        Returns why that has to wait, or an empty string when it is done. Raises RetryError if the old primary
+        is below the floor.
         """
         try:
             namespace = self._mirror.namespace
@@ -265,6 +266,8 @@ class _Job:
                 if ours is None or ours.mirror.role not in _PROMOTED:  # the failback has begun
                     return ""
                 return await fence_old_primary(Side(client), self._mirror, self._settings)
+        except MethodNotSupportedError as error:  # only an upgrade helps, so the worker may pause longer
+            raise RetryError(f"the old primary is not fenced yet: {error}") from None
         except HoldfastError as error:
             return f"the old primary is not fenced yet: {error}"
 
