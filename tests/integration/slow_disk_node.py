@@ -1,13 +1,16 @@
 """A node that cannot finish writing node.json while the file `hold` is beside its data.
 
-It creates the file `held` there when it begins to wait.
+It creates the file `held` there when it begins to wait. Its new cluster starts at the floor, as one of the
+previous release does.
 """
 
 from __future__ import annotations
 
 import runpy
 
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast_node.node import data_directory
+from holdfast_node.process import server
 from holdfast_node.rpc.placement import upgrade
 
 from tests.integration.process_cluster import eventually
@@ -24,6 +27,7 @@ def replace_when_released(file, data):
 
 
 if __name__ == "__main__":
+    server.LEVEL_MAX = LEVEL_MIN
     upgrade.STORE_S = 60.0
     data_directory.replace_durably = replace_when_released
     runpy.run_module("holdfast_node", run_name="__main__")

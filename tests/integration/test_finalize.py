@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def cluster(tmp_path):
-    with running(tmp_path, module="tests.integration.slow_disk_node", extra="initial_level = 3") as found:
+    with running(tmp_path, module="tests.integration.slow_disk_node") as found:
         yield found
 
 

@@ -266,9 +266,8 @@ def test_a_survivor_finds_the_node_that_joined_while_it_was_down(tmp_path):
             assert client.get("k").value == b"new"
 
 
-def test_a_cluster_from_before_rights_continues_after_a_restart_halfway(tmp_path):
-    """At the level that the recovery stores, a node without an access table serves nobody."""
-    cluster = ProcessCluster(tmp_path, module=INTERRUPTED, extra="initial_level = 0")
+def test_a_recovery_continues_after_a_restart_halfway_and_keeps_an_uncommitted_key(tmp_path):
+    cluster = ProcessCluster(tmp_path, module=INTERRUPTED)
     with contextlib.closing(cluster):
         cluster.start(init=True)
         with holdfast.connect_blocking(cluster.endpoints, timeout_s=30) as client:
@@ -278,10 +277,9 @@ def test_a_cluster_from_before_rights_continues_after_a_restart_halfway(tmp_path
         cluster.nodes[2].kill()
         cluster.nodes[3].kill()
         plan = plan_at(cluster, one)
-        assert plan["finalizes_upgrade"]
         (one.config.parent / "die-after").write_text("CLOSE")
         apply(cluster, one, plan["plan"], "2,3", UNKNOWN)
-        assert (one.reap(), (one.config.parent / "data/access.table").exists()) == (9, True)
+        assert one.reap() == 9
         (one.config.parent / "data/committed").unlink()  # so the key is only in the uncommitted log
         one.start()
         apply(cluster, one, plan_at(cluster, one)["plan"], "2,3")

@@ -359,21 +359,15 @@ def test_only_the_founder_acts_until_the_restore_has_ended(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("level", "restore", "says"),
-    [
-        (5, False, "require_client_cert = true"),
-        (5, True, "until the restore has ended"),
-        (4, False, "this needs 5"),
-        (1, True, "this needs 5"),
-    ],
+    ("restore", "says"), [(False, "require_client_cert = true"), (True, "until the restore has ended")]
 )
-def test_a_cluster_that_cannot_be_protected_is_not_bootstrapped(level, restore, says, tmp_path):
-    """Without certificates no host could join. At a low level the first map could not close the cluster."""
+def test_a_cluster_that_cannot_be_protected_is_not_bootstrapped(restore, says, tmp_path):
+    """Without certificates no host could join."""
     hosts = Hosts(tmp_path)
-    tls = {**hosts.files, "require_client_cert": level < 5}
+    tls = {**hosts.files, "require_client_cert": False}
 
     async def scenario() -> None:
-        hosts.start(0, seeds=hosts.seeds[0], tls=tls, initial_level=level)
+        hosts.start(0, seeds=hosts.seeds[0], tls=tls)
         while getattr(answer := await hosts.ask(0, restore=restore), "reason", None) in SILENCE:  # noqa: ASYNC110
             await asyncio.sleep(0.02)
         assert says in str(answer)

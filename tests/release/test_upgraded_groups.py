@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import closing
 
 import holdfast
 import pytest
 
+from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import ProcessCluster, eventually
-from tests.integration.secured_cluster import command
 from tests.release import released
 from tests.release.working import worker
 
@@ -23,6 +24,10 @@ SETTINGS = {
     "unset before": {"hz": 50, "dim": 9},
     "row": {"dim": 9},
 }
+
+
+def connect(endpoints):
+    return holdfast.connect_blocking(endpoints, namespace="fleet", timeout_s=30)
 
 
 def settings(client):
@@ -47,26 +52,26 @@ def write_history(client):
     assert rollouts.wait("dim").state == "done"
 
 
+def write_with_the_release(endpoints):
+    Holdfast(endpoints).json("namespace", "create", "fleet", "--hashed", "--noevict", "--replicas", "1")
+    with connect(endpoints) as client:
+        write_history(client)
+
+
 def test_settings_stay_and_rollouts_can_be_undone(tmp_path):
     released.require(RELEASE)
     with closing(ProcessCluster(tmp_path, nodes=1)) as cluster:
         today, earlier = cluster.environment, released.environment(RELEASE)
         cluster.environment = today | earlier
         cluster.start(init=True)
-        command(cluster, "namespace create fleet --hashed --noevict --replicas 1")
-        with holdfast.connect_blocking(cluster.endpoints, namespace="fleet", timeout_s=30) as client:
-            devices = client.devices
-            with worker(cluster.endpoints, tmp_path, "", earlier):
-                write_history(client)
-            with pytest.raises(holdfast.InvalidError, match="needs feature level 8"):
-                devices.reset("own", "tz")
-            with pytest.raises(holdfast.InvalidError, match="labels"):
-                devices.update("row", {}, labels=OSLO, row_version=2)
-            cluster.nodes[1].stop()
-            cluster.environment = today
-            cluster.start()
-            command(cluster, "cluster upgrade --finalize")
+        with worker(cluster.endpoints, tmp_path, "", earlier):
+            released.run(RELEASE, __name__, cluster.endpoints)
+        cluster.nodes[1].stop()
+        cluster.environment = today
+        cluster.start()
 
+        with connect(cluster.endpoints) as client:
+            devices = client.devices
             with worker(cluster.endpoints, tmp_path, ""):
                 eventually(
                     lambda: all(len(devices.get(name).defaults) == 2 for name in SETTINGS),
@@ -82,3 +87,7 @@ def test_settings_stay_and_rollouts_can_be_undone(tmp_path):
                 for name in ("oslo", "dim"):
                     client.rollouts.undo(name)
                 eventually(lambda: settings(client) == undone, "both rollouts are taken back")
+
+
+if __name__ == "__main__":
+    write_with_the_release(*sys.argv[1:])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import closing
 
 import holdfast
@@ -37,29 +38,33 @@ def assert_rules(client, names):
         assert client.devices.update(name, {"level": 1}).version == 3
 
 
+def write_with_the_release(endpoints, folder):
+    shell = Holdfast(endpoints).shell
+    shell("holdfast namespace create fleet --hashed --shards 3 --noevict --replicas 1")
+    with holdfast.connect_blocking(endpoints, namespace="fleet", timeout_s=30) as client:
+        client.devices.set_schema(SCHEMA)
+        client.put(DELETED_PREFIX, b"")  # as a bridge does
+        for name in NAMES:
+            client.devices.update(name, {"level": 1})
+            client.devices.update(name, {"level": 2})
+            client.devices.delete(name)
+    shell(f"holdfast backup create {folder}/released")
+    shell(f"holdfast scan -n fleet -o json > {folder}/fleet.jsonl")
+
+
 def test_rules_and_deleted_versions_outlast_the_upgrade_a_restore_and_a_dump(tmp_path):
     released.require(RELEASE)
     with closing(ProcessCluster(tmp_path, nodes=1)) as cluster:
         today = cluster.environment
         cluster.environment = today | released.environment(RELEASE)
         cluster.start(init=True)
-        command(cluster, "namespace create fleet --hashed --shards 3 --noevict --replicas 1")
-        with connect(cluster, "fleet") as client:
-            client.devices.set_schema(SCHEMA)
-            client.put(DELETED_PREFIX, b"")  # as a bridge does
-            for name in NAMES:
-                client.devices.update(name, {"level": 1})
-                client.devices.update(name, {"level": 2})
-                client.devices.delete(name)
-        command(cluster, f"backup create {tmp_path}/released")
-        Holdfast(cluster.endpoints).shell(f"holdfast scan -n fleet -o json > {tmp_path}/fleet.jsonl")
+        released.run(RELEASE, __name__, cluster.endpoints, str(tmp_path))
         cluster.nodes[1].stop()
         cluster.environment = today
         cluster.start()
 
         with connect(cluster, "fleet") as client:
             assert_rules(client, NAMES[:4])
-            command(cluster, "cluster upgrade --finalize")
             command(cluster, f"backup restore {tmp_path}/released -n fleet --as restored")
             for name in ("fleet", "restored"):
                 line = f"devices.rules_adopted namespace={name}"
@@ -83,3 +88,7 @@ def test_rules_and_deleted_versions_outlast_the_upgrade_a_restore_and_a_dump(tmp
         with connect(cluster, "loaded") as client:
             assert_rules(client, NAMES)
         verified(cluster)
+
+
+if __name__ == "__main__":
+    write_with_the_release(*sys.argv[1:])

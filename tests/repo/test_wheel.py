@@ -55,7 +55,7 @@ JUDGED = {
     "namespaces[].max_bytes", "namespaces[].max_keys", "namespaces[].max_operations_per_s",
     "namespaces[].max_bytes_per_s", "namespaces[].max_watches",
     "namespaces[].leases",  # makes reads depend on clocks, within the limits of docs/internals/replication.md
-    "namespaces[].splits", "peer_port", "nodes[].peer_port", "initial_level", "insecure", "connections_max",
+    "namespaces[].splits", "peer_port", "nodes[].peer_port", "insecure", "connections_max",
     "tls.ca_file", "tls.cert_file", "tls.key_file", "tls.mode", "tls.node_names", "tls.require_client_cert",
     "tls.connection_age_ms", "restore", "join_token", "auth.open_metrics", "auth.open_health",
     "auth.open_reflection", "audit.file", "audit.when_full", "audit.file_bytes_max", "audit.files_max",

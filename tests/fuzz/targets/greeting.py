@@ -13,6 +13,7 @@ HELLO = codec.Hello("test", 2, 7, "a:3", "0.1.0", 9, "z", 5, 1, "a:1", "[::1]:2"
 SEEDS = [codec.encode_hello(HELLO), codec.encode_goodbye(codec.Goodbye("why", True, True, 3, "a:1", 4))]
 _KNOWN = SimpleNamespace(
     active_level=1,
+    program_level_min=1,
     cluster_incarnation=5,
     incarnation_of=lambda _: 0,
     admit=lambda _, incarnation: incarnation == 7,

@@ -72,6 +72,7 @@ class Members:
     """The nodes of the cluster: node n has the incarnation n * 1000. Tests replace the methods."""
 
     active_level = 0
+    program_level_min = 0
     cluster_incarnation = 0
 
     def admit(self, node: int, incarnation: int) -> bool:

@@ -149,8 +149,6 @@ def test_an_address_is_host_and_port(address: str) -> None:
         ({"namespaces": [{"name": "Bad"}]}, "namespaces[0].name"),
         ({"namespaces": [{"name": "a", "max_keys": 0}]}, "namespaces[0].max_keys"),
         ({"namespaces": [{"name": "a", "max_bytes": 100}]}, "namespaces[0].max_bytes"),
-        ({"namespaces": [{"name": "a", "max_keys": 5}], "initial_level": 3}, "namespaces[0]"),
-        ({"namespaces": [{"name": "a", "leases": True}], "initial_level": 4}, "namespaces[0].leases"),
         ({"namespaces": [{"name": "a"}, {"name": "a"}]}, "namespaces[1].name"),
         ({"namespaces": [{"name": "a", "splits": ["m", "m"]}]}, "namespaces[0].splits"),
         ({"namespaces": [{"name": "a", "splits": [1]}]}, "namespaces[0].splits[0]"),

@@ -48,6 +48,14 @@ def test_foreign_variables_are_ignored_and_typos_refused() -> None:
     assert "HOLDFAST_CLUSTER_ID" in caught.value.message
 
 
+def test_a_removed_setting_is_refused_by_name(tmp_path: Path) -> None:
+    """In the file and in the environment, so that nobody believes that it still has an effect."""
+    with pytest.raises(ConfigError, match=r"initial_level.*no longer exists.*remove it"):
+        loaded(tmp_path, f"initial_level = 8\n{NODE}".encode())
+    with pytest.raises(ConfigError, match=r"HOLDFAST_INITIAL_LEVEL.*no longer exists.*remove it"):
+        load(None, {"HOLDFAST_INITIAL_LEVEL": "8"})
+
+
 def test_an_unreadable_or_broken_file_is_a_clear_error(tmp_path: Path) -> None:
     """A missing file and invalid TOML both name the file."""
     broken = tmp_path / "broken.toml"

@@ -70,9 +70,12 @@ def test_other_lists_keep_the_first_map_of_earlier_releases(hosts):
     assert first_groups(on_hosts(hosts))[:3] == [(1, 2, 3), (1, 2, 3), (2, 3, 4)]
 
 
-@pytest.mark.parametrize(("level", "placement"), [(5, (1, 2, 3)), (6, (1, 3, 5))])
-def test_a_data_directory_keeps_its_first_map_when_nodes_change_their_hosts(tmp_path, level, placement):
-    first = as_bootstrapped(on_hosts("aabbcc", data_dir=str(tmp_path), initial_level=level))
+@pytest.mark.parametrize(("is_spread", "placement"), [(False, (1, 2, 3)), (True, (1, 3, 5))])
+def test_a_data_directory_keeps_its_first_map_when_nodes_change_their_hosts(tmp_path, is_spread, placement):
+    """Releases before 0.5.0 did not spread it."""
+    first = on_hosts("aabbcc", data_dir=str(tmp_path))
+    if is_spread:
+        first = as_bootstrapped(first)
     shape, founding = shape_of(first_map(first)), BootstrapOptions(spread_over=first.spread_over)
     with DataDirectory.open(
         tmp_path, cluster_id="c", node=1, shape=shape, init=True, bootstrap_options=founding
@@ -83,12 +86,6 @@ def test_a_data_directory_keeps_its_first_map_when_nodes_change_their_hosts(tmp_
 
     assert shape_of(first_map(later)) == shape
     assert bootstrap(later).replicas == placement
-
-
-def test_a_cluster_for_older_releases_starts_with_their_first_map(tmp_path):
-    config = on_hosts("aabbcc", data_dir=str(tmp_path), initial_level=5)
-
-    assert bootstrap(as_bootstrapped(config)).replicas == (1, 2, 3)
 
 
 def test_namespaces_keep_their_policies_and_cuts():

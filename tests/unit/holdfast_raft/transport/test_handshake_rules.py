@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from holdfast_raft.transport.handshake_codec import Goodbye, Hello
+from holdfast_raft.transport.handshake_codec import Hello
 from holdfast_raft.transport.handshake_rules import (
     BACKOFF_SECONDS_MAX,
     BACKOFF_SECONDS_MIN,
@@ -124,10 +124,21 @@ def test_which_peers_belong_to_another_cluster_of_this_name(met, hello, is_other
     assert bool(objection) == (is_other or "cluster_id" in hello)
 
 
-def test_the_refusal_of_an_older_version_proves_another_cluster():
-    """It has only words."""
-    reported = []
-    own = HandshakeRules(rules().hello, {1: ""}, Members(), At(0), None, lambda at, *_: reported.append(at))
-    own.handle_refusal(Goodbye("node 2 is not a peer of node 1"), "a:1")
-    own.handle_refusal(Goodbye("incarnation 00000000000007d0 of node 2 is not admitted: if its data"), "b:1")
-    assert reported == ["b:1"]
+@pytest.mark.parametrize(
+    ("active", "needed", "program", "says"),
+    [
+        (8, 8, 8, None),
+        (8, 8, 7, "does not know the cluster's feature level 8: install version"),
+        (7, 9, 9, None),
+        (7, 9, 8, "node 2 is migrating its data: install version"),
+    ],
+)
+def test_a_peer_must_know_the_level_that_this_node_asks_for(active, needed, program, says):
+    """While it migrates, it asks for more than the active level."""
+    members = Members()
+    members.active_level, members.program_level_min = active, needed
+    own = HandshakeRules(rules().hello, {1: ""}, members, At(0))
+
+    objection = own.objection(Hello("blue", 1, 1000, "", "", 1, "", program_level=program))
+
+    assert says in objection if says else not objection

@@ -13,6 +13,11 @@ from holdfast.types import Level
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
+from holdfast_node.access.table import AccessTable
+from holdfast_node.config import first_map
+from holdfast_node.feature_levels import LEVEL_MAX
+from holdfast_node.node.access_sync import store_table
+from holdfast_node.node.data_directory import DataDirectory, shape_of
 from holdfast_node.shard.reads import Reads
 
 from tests.one_node import SESSION, config_of, free_ports, one_node, opened_stream, results_of
@@ -56,7 +61,11 @@ def test_a_ping_is_answered_before_pending_results(tmp_path: Path) -> None:
         {"id": n, "address": f"127.0.0.1:{next(ports)}", "http": f"127.0.0.1:{next(ports)}"}
         for n in (1, 2, 3)
     ]
-    on_stream(tmp_path, scenario, nodes=nodes, initial_level=0)  # needs no majority for its incarnation
+    shape = shape_of(first_map(config_of(tmp_path, nodes=nodes)))
+    with DataDirectory.open(tmp_path, cluster_id="test", node=1, shape=shape, init=True) as directory:
+        directory.record_cluster(LEVEL_MAX, incarnation=1)  # as if the others had been there once
+        store_table(directory, AccessTable())
+    on_stream(tmp_path, scenario, nodes=nodes)
 
 
 def test_a_node_accepts_only_what_it_can_answer_in_time(

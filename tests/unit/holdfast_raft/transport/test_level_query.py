@@ -1,0 +1,45 @@
+"""Asking peers for their feature level, on real sockets. tests/release asks the nodes of old releases."""
+
+from __future__ import annotations
+
+import pytest
+import uvloop
+from holdfast._shared import system
+from holdfast_raft.transport.handshake_codec import Hello
+from holdfast_raft.transport.handshake_rules import HandshakeRules
+from holdfast_raft.transport.level_query import ask_levels, query_hello
+
+from tests.unit.holdfast_raft.peers import Members, Node, running
+
+
+@pytest.mark.parametrize(
+    ("active", "needed", "cluster", "verdict"),
+    [
+        (8, 8, "blue", "reached"),
+        (9, 9, "blue", "reached"),
+        (7, 7, "blue", "below"),
+        (7, 9, "blue", None),
+        (7, 7, "green", None),
+        (8, 8, "green", None),
+    ],
+    ids=["at the level", "above", "below", "migrating", "another cluster below", "another cluster"],
+)
+def test_a_query_tells_whether_a_peer_serves_below_a_level(active, needed, cluster, verdict, caplog):
+    """It opens no link, and the peer logs no refusal."""
+
+    async def run():
+        peer = Node(2)
+        peer.members.active_level, peer.members.program_level_min = active, needed
+        async with running(peer):
+            peer.transport.set_peers({1: "127.0.0.1:1"})
+            hello = query_hello(Hello(cluster, 1, 1000, "", "0.8.0", 1, "", program_level=9), 8)
+            rules = HandshakeRules(hello, {2: peer.address}, Members(), system)
+
+            levels = await ask_levels(rules, [peer.address])
+
+            expected = {"reached": [], "below": []} | ({verdict: [peer.address]} if verdict else {})
+            assert levels._asdict() == expected
+            assert peer.seen.count("connected") == 0
+
+    uvloop.run(run())
+    assert "peer.refused" not in caplog.text
