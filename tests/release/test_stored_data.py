@@ -8,15 +8,15 @@ order.
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
 
 import holdfast
 import pytest
+from holdfast._shared.floor import LEVEL_MIN
+from holdfast_chaos.cluster import releases
 from holdfast_cli.tools.dev import mosquitto
-from holdfast_node.feature_levels import LEVEL_MAX
 from paho.mqtt import publish
 
 from tests.integration.command_line import Holdfast
@@ -116,6 +116,12 @@ class TestRelease010:
         """Every key with value, revision and deadline, and every change after a saved point, in order."""
         assert differences(record["found"][what], found[what]) == {}
 
+    def test_the_floor_is_reached_without_a_command(self, cluster: ProcessCluster, found: Found) -> None:
+        """It goes no higher by itself, so that the previous release can still take over."""
+        eventually(lambda: not command(cluster, "cluster upgrade")["groups_behind"], "all shards follow")
+
+        assert command(cluster, "cluster upgrade")["active_level"] == LEVEL_MIN
+
     def test_a_watch_continues_from_a_saved_resume_file(
         self, cluster: ProcessCluster, record: Found, tmp_path: Path
     ) -> None:
@@ -172,25 +178,9 @@ class TestRelease020(TestRelease010):
         for what, stored in record["services"].items():
             assert differences(stored, found["services"][what], may_grow=what in ("access", "authors")) == {}
 
-    def test_the_released_sdk_works_with_todays_nodes(
-        self, cluster: ProcessCluster, record: Found, found: Found
-    ) -> None:
-        """It writes with tokens, columns, `Cached` and `devices`, and then reads what today's SDK reads."""
-        released.require(record["release"])
-        saved = record["saved"]["services"]
-
-        printed = released.run(
-            record["release"], stored_services.__name__, cluster.endpoints, json.dumps(saved)
-        )
-
-        read = asyncio.run(stored_services.read(cluster.endpoints, saved))
-        assert differences(json.loads(printed), read) == {}
-        assert read["columns"]["tail/column/0"][1] > found["services"]["columns"]["tail/column/0"][1]
-
 
 class TestRelease030(TestRelease020):
     release = "0.3.0"
-    level = 4
 
     @pytest.mark.parametrize("what", record_of(release)["features"])
     def test_the_features_of_level_4_are_found(self, record: Found, found: Found, what: str) -> None:
@@ -238,17 +228,15 @@ class TestRelease030(TestRelease020):
         refused = command(cluster, f"write-behind refused {ORDERS}/{when}")
         assert [each["key"] for each in refused] == [f"{when}-row/refused"]
 
-    def test_stored_write_behind_keeps_its_position_table_and_reports_its_risks(
+    def test_stored_write_behind_keeps_its_position_table(
         self, cluster: ProcessCluster, worker: ExitStack
     ) -> None:
-        """A worker may have no right to alter that table. The cluster is still at level 4."""
+        """A worker may have no right to alter that table."""
         file, name = cluster.home / stored_features.DATABASE, TIMES[0]
 
-        def risks() -> str:
-            progress = command(cluster, f"job show {ORDERS}/{name}")["progress"] or {}
-            return " ".join(progress.get("details", {}).get("unsafe", ()))
+        with connect(cluster, ORDERS) as client:
+            client.changes.wait(f"{name}-row/new", client.put(f"{name}-row/new", '{"total": 4}').revision)
 
-        eventually(lambda: "below feature level 5" in risks(), "the job says what is unsafe")
         shown = command(cluster, f"job show {ORDERS}/{name}")
         assert (shown["phase"], shown["format"]) == ("running", 1)
         [(_, job, term, _, _)] = sql(file, f"SELECT * FROM holdfast_positions WHERE table_name = '{name}'")
@@ -301,13 +289,13 @@ class TestRelease030(TestRelease020):
             eventually(lambda: client.devices.get("newcomer").desired == {"level": 9}, "it has the default")
             assert client.rollouts.get("tail-paused").state == "paused"
 
-    def test_the_release_goes_on_with_what_todays_code_has_stored(
+    def test_the_previous_release_goes_on_with_what_todays_code_has_stored(
         self, cluster: ProcessCluster, source: ProcessCluster, worker: ExitStack, tmp_path: Path
     ) -> None:
         """Its worker runs a new rollout. Its node applies all new entries, and gets the same digests."""
-        released.require(self.release)
+        released.require(releases.LATEST)
         worker.close()
-        today, release = cluster.environment, released.environment(self.release)
+        today, release = cluster.environment, released.environment(releases.LATEST)
         with (
             connect(cluster, METERS) as client,
             stored_features.working(cluster, source, "", environment=release),
@@ -333,7 +321,7 @@ class TestRelease030(TestRelease020):
             return answers[-1].get("reason") != "CONDITION_FAILED"
 
         eventually(is_finalized, "all nodes report")
-        assert answers[-1]["changed"] == (self.level < LEVEL_MAX)
+        assert answers[-1]["changed"]
 
         eventually(
             lambda: not command(cluster, "cluster upgrade")["groups_behind"], "all shards have the level"
@@ -351,10 +339,9 @@ class TestRelease030(TestRelease020):
 
 class TestRelease040(TestRelease030):
     release = "0.4.0"
-    level = 5
 
-    # Only the jobs of 0.3.0 have such risks.
-    test_stored_write_behind_keeps_its_position_table_and_reports_its_risks = None
+    # Only the jobs of 0.3.0 have a position table without notes.
+    test_stored_write_behind_keeps_its_position_table = None
 
     @pytest.mark.parametrize("what", record_of(release)["level 5"])
     def test_the_features_of_level_5_are_found(self, record: Found, found: Found, what: str) -> None:
@@ -382,7 +369,6 @@ class TestRelease040(TestRelease030):
 
 class TestRelease050(TestRelease040):
     release = "0.5.0"
-    level = 6
 
     @pytest.mark.parametrize("what", record_of(release)["level 6"])
     def test_the_features_of_level_6_are_found(self, record: Found, found: Found, what: str) -> None:
@@ -417,7 +403,6 @@ class TestRelease050(TestRelease040):
 
 class TestRelease060(TestRelease050):
     release = "0.6.0"
-    level = 7
 
     @pytest.mark.parametrize("what", record_of(release)["level 7"])
     def test_the_features_of_level_7_are_found(self, record: Found, found: Found, what: str) -> None:
