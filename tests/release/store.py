@@ -3,7 +3,7 @@
 It writes three files into stored/, and never overwrites them:
 
     VERSION.tar.xz          three data directories after kill -9 of all nodes, that of the mirrors' source,
-                            the database of write-behind, and those of stored_directories.py
+                            the databases of jobs, and those of stored_directories.py
     VERSION.backup.tar.xz   a backup from just before
     VERSION.json            the data that the release itself reads from the directories, and after a restore
 
@@ -36,6 +36,7 @@ from tests.release import (
     stored_level_5,
     stored_level_6,
     stored_level_7,
+    stored_level_8,
     stored_services,
 )
 from tests.release.record import as_text
@@ -182,6 +183,7 @@ def make(release: str) -> None:
             source.close()
             data = [f"node-{node}/data" for node in cluster.nodes]
             data += ["source/node-1/data", *stored_directories.FOLDERS]
+            data += map(stored_level_8.database_of, stored_services.TIMES)
             _pack(release, home, [*data, stored_features.DATABASE])
             _pack(f"{release}.backup", backups, [path.name for path in backups.iterdir()])
             cluster.start()
@@ -201,6 +203,7 @@ def make(release: str) -> None:
                 "level 6": stored_level_6.find(cluster),
                 "level 7": stored_level_7.find(cluster),
                 "packed history": stored_level_7.find_history(cluster),
+                "level 8": stored_level_8.find(cluster),
                 "backup": {name: value for name, value in backup.items() if folder not in str(value)},
             }
         with restored(backups, home / "restored") as cluster:
@@ -208,6 +211,7 @@ def make(release: str) -> None:
             record["restored level 5"] = stored_level_5.find(cluster, saved["tokens of consumers"])
             record["restored level 6"] = stored_level_6.find(cluster)
             record["restored level 7"] = stored_level_7.find(cluster)
+            record["restored level 8"] = stored_level_8.find(cluster)
         record["spread"] = stored_directories.find_spread(home)
         record["salvaged"] = stored_directories.find_salvaged(home)
     with (STORED / f"{release}.json").open("x", encoding="utf-8") as file:
@@ -223,6 +227,7 @@ def _fill(cluster: ProcessCluster, placement: Placement, source: ProcessCluster,
     sync_points: Found = {}
 
     def write_services(when: str) -> None:
+        stored_level_8.write(cluster, when)
         sync_points[when] = stored_level_7.write(cluster, source, when)
         stored_level_6.write(cluster, source, when)
         consumers[when] = stored_level_5.write(cluster, source, when)
@@ -248,6 +253,7 @@ def _fill(cluster: ProcessCluster, placement: Placement, source: ProcessCluster,
     stored_level_5.prepare(cluster, source)
     stored_level_6.prepare(cluster)
     stored_level_7.prepare(cluster)
+    stored_level_8.prepare(cluster)
     write_services("snapshot")
     verified(cluster)
     eventually(is_in_snapshots, "all is in snapshots")
