@@ -17,6 +17,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 import holdfast
 import httpx
 import yaml
+from holdfast_chaos.cluster import releases
 from holdfast_chaos.cluster.layout import free_ports
 
 from tests.integration.process_cluster import ROOT, ProcessCluster, eventually, running
@@ -108,10 +109,10 @@ def test_a_brief_visit_with_an_expiring_certificate_raises_an_alert(tmp_path):
 
 
 def test_an_upgrade_that_is_not_finalized_raises_an_alert(tmp_path):
-    released.require("0.5.0")
+    released.require(releases.LATEST)
     with closing(ProcessCluster(tmp_path, nodes=1)) as cluster:
         today = cluster.environment
-        cluster.environment = today | released.environment("0.5.0")
+        cluster.environment = today | released.environment(releases.LATEST)
         cluster.start(init=True)
         cluster.nodes[1].stop()
         cluster.environment = today

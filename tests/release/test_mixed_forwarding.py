@@ -1,4 +1,4 @@
-"""A node of a release and today's node pass calls to each other, with their request ids and their callers."""
+"""A node of the latest release and today's node pass calls to each other, with request ids and callers."""
 
 from __future__ import annotations
 
@@ -6,13 +6,11 @@ import json
 import os
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import grpc
-import holdfast
 import pytest
-from holdfast.devices._remote import RemoteDevices
+from holdfast.types import ServedByLease, ServedDirectlyByLease
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import (
     cache_pb2_grpc,
@@ -22,16 +20,17 @@ from holdfast.v1 import (
     devices_pb2_grpc,
     placement_pb2,
 )
+from holdfast_chaos.cluster import releases
 
 from tests.integration.placement_calls import Placement
 from tests.integration.prefix_client import PrefixClient
 from tests.integration.process_cluster import eventually, verified
 from tests.integration.secured_cluster import all_connected, command
-from tests.release import released, stored_services
+from tests.release import released, stored_level_5, stored_services
 from tests.release.stored_cluster import WITHIN_S, lead_all, secured
+from tests.release.stored_features import connect
 from tests.release.stored_services import LAMPS, SHOP
 
-RELEASE = "0.2.0"
 OLD, NEW = 1, 2
 USER, LAMP = "mixed", "mixed-lamp"
 ADMIN = ""  # known by the certificate of the channel
@@ -52,18 +51,23 @@ class Route(NamedTuple):
 @pytest.fixture(scope="module")
 def mixed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
     """A cluster that the release has created, with one node replaced. Also the secrets of its users."""
-    released.require(RELEASE)
+    released.require(releases.LATEST)
     home = tmp_path_factory.mktemp("mixed")
     with secured(home, nodes=2) as cluster:
         today = cluster.environment
-        cluster.environment = today | released.environment(RELEASE)
+        cluster.environment = today | released.environment(releases.LATEST)
         cluster.start(init=True)
         cluster.nodes[NEW].stop()
         cluster.environment = today
         cluster.start()
         all_connected(cluster)
         command(cluster, "plan pause --all")
+        with closing(Placement(cluster)) as placement:
+            for node in cluster.nodes:
+                placement.hear_of(node)  # a new namespace gets replicas only on nodes that have reported
         stored_services.prepare(cluster)
+        for leader in cluster.nodes:
+            command(cluster, f"namespace create {stored_level_5.leased(f'to-{leader}')} --noevict --leases")
         yield cluster, stored_services.add_users(cluster, USER)
 
 
@@ -166,52 +170,40 @@ def test_device_calls_are_forwarded(route: Route) -> None:
     assert json.loads(stored) == json.loads(schema)
     listed = call("Devices.List", devices_pb2.DevicesListRequest(namespace=LAMPS), ADMIN).documents
     assert [each.device for each in listed] == [LAMP]
+    query = {"namespace": LAMPS, "selection": {"where": ["reported/level=40"]}}
+    matches = call("Devices.Find", devices_pb2.DevicesFindRequest(**query), ADMIN).documents
+    assert [each.device for each in matches] == [LAMP]
+    assert call("Devices.Count", devices_pb2.DevicesCountRequest(**query), ADMIN).total == 1
     assert refusal(call, "Devices.Update", update, LAMP) is grpc.StatusCode.PERMISSION_DENIED
     assert call("Devices.Delete", devices_pb2.DevicesDeleteRequest(**lamp), ADMIN).deleted
 
 
-def test_no_node_ignores_a_condition(mixed: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The release refuses the method, so the SDK asks today's node, which examines the documents itself."""
-    cluster, _ = mixed
-    monkeypatch.setattr(RemoteDevices, "_leader", lambda *_: OLD)  # the node that is asked first
-    endpoints, tls = cluster.endpoints, cluster.nodes[NEW].tls
-    with holdfast.connect_blocking(endpoints, namespace=LAMPS, tls=tls, timeout_s=WITHIN_S) as client:
-        with client.devices.watch_fleet("found-") as watch:
+def test_the_sdk_writes_and_watches_a_fleet_at_either_leader(mixed: Any, route: Route) -> None:
+    prefix = f"{route.name}-"
+    with connect(mixed[0], LAMPS) as client:
+        with client.devices.watch_fleet(prefix) as watch:
             for number in range(2):
-                client.devices.update(f"found-{number}", {"level": number})
+                client.devices.update(f"{prefix}{number}", {"level": number})
             assert sorted(watch.next(WITHIN_S).desired["level"] for _ in range(2)) == [0, 1]
-        assert [each.name for each in client.devices.list("found-", where="desired/level>0")] == ["found-1"]
-        assert client.devices.count("found-", by="desired/level").groups == [(0, 1), (1, 1)]
-        assert all(client.devices.delete(f"found-{number}") for number in range(2))
+        assert [each.name for each in client.devices.list(prefix, where="desired/level>0")] == [f"{prefix}1"]
+        assert client.devices.count(prefix, by="desired/level").groups == [(0, 1), (1, 1)]
+        assert all(client.devices.delete(f"{prefix}{number}") for number in range(2))
         assert not client.devices.delete("never-cached")
-    with cluster.nodes[OLD].channel() as channel:
-        request = devices_pb2.DevicesFindRequest(namespace=LAMPS)
-        assert refusal(caller(channel, {}), "Devices.Find", request, ADMIN) is grpc.StatusCode.UNIMPLEMENTED
 
 
-def test_rollouts_wait_for_the_upgrade(mixed: Any) -> None:
-    """The release lacks the service, and its own answer blames the port."""
-    assert "cluster upgrade" in str(command(mixed[0], f"rollout start it a=1 --all -n {LAMPS}", 3))
-
-
-def test_credentials_that_name_a_device_wait_for_the_upgrade(mixed: Any) -> None:
-    """The release would take such a token for its user's. It sees no user in such a certificate."""
+def test_the_follower_grants_leases_and_forwards_idempotency_keys(mixed: Any, route: Route) -> None:
+    """Both nodes also apply the entries of queues and of devices' connections alike."""
     cluster, _ = mixed
-    command(cluster, "role create named")
-    command(cluster, f"role grant named device -n {LAMPS}")
-    command(cluster, "user create named-* --role named")
-    command(cluster, "user create named --role named")
-    folder = Path(cluster.nodes[NEW].tls.cert).parent
-    file = command(cluster, f"certs client named --device admin --dir {folder}")[0]["file"]
-    tls = cluster.nodes[NEW].tls._replace(cert=file, key=file.removesuffix("crt") + "key")
-    request, codes = devices_pb2.DevicesGetRequest(namespace=LAMPS, device="admin"), []
-    for node in cluster.nodes.values():
-        for words in ("named --device a:1", "named-a:1"):
-            assert "error" in command(cluster, f"token create {words} --endpoints {node.address}", None)
-        with node.channel(tls) as channel:
-            codes.append(refusal(caller(channel, {}), "Devices.Get", request, "").name)
+    stored_level_5.write_queue(cluster, route.name)
+    stored_level_5.write_connections(cluster, route.name)
 
-    assert codes == ["UNAUTHENTICATED", "INVALID_ARGUMENT"]
+    first, repeat = (stored_level_5.increment_once(node, route.name) for node in cluster.nodes.values())
+
+    assert repeat == first
+    with connect(cluster, stored_level_5.leased(route.name)) as client:
+        by_lease = (ServedByLease, ServedDirectlyByLease)
+        eventually(lambda: isinstance(client.get("once").served, by_lease), "a lease serves a read")
+    verified(cluster)
 
 
 def test_a_prefix_watch_follows_a_shard_that_only_the_release_has(mixed: Any) -> None:
@@ -235,7 +227,7 @@ def test_a_prefix_watch_follows_a_shard_that_only_the_release_has(mixed: Any) ->
 
 
 def test_status_and_health_with_a_node_of_the_release(mixed: Any, route: Route) -> None:
-    """Its leaders are known, and its missing rates are marked. The commands work at either node."""
+    """Its leaders, figures and events are known. The commands work at either node."""
     cluster, answers = mixed[0], []
     call = route.direct if route.name == f"to-{NEW}" else route.forwarded
 
@@ -245,10 +237,9 @@ def test_status_and_health_with_a_node_of_the_release(mixed: Any, route: Route) 
         return f"to-{first.leader}" == route.name and not answers[-1].placement_problem
 
     eventually(shows_the_leader, "the status names the leader")
-    assert ([node.problem for node in answers[-1].nodes], answers[-1].rates.is_partial) == (["", ""], True)
-    assert OLD in [finding.node for finding in answers[-1].findings if finding.kind == "unchecked"]
-    assert [node.id for node in answers[-1].nodes if node.HasField("runs")] == [NEW]
-    (missing,) = call("Cluster.ListEvents", cluster_pb2.ListEventsRequest(), ADMIN).missing_nodes
-    assert (missing.node, "earlier release" in missing.problem) == (OLD, True)
+    assert [node.problem for node in answers[-1].nodes] == ["", ""]
+    assert "unchecked" not in [finding.kind for finding in answers[-1].findings]
+    assert [node.id for node in answers[-1].nodes if node.HasField("runs")] == [OLD, NEW]
+    assert not call("Cluster.ListEvents", cluster_pb2.ListEventsRequest(), ADMIN).missing_nodes
     for node in cluster.nodes.values():
         assert command(cluster, f"cluster health --endpoints {node.address}")["healthy"]

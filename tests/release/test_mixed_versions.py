@@ -1,115 +1,148 @@
-"""During a rolling upgrade and downgrade, nodes of a release and today's nodes replicate the same state.
+"""During a rolling upgrade and a rollback, the latest release's nodes and programs work with today's.
 
-The release's code is extracted from git, so a checkout without history skips this test.
+The release's code is extracted from git, so a checkout without history skips these tests.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import subprocess
+import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import holdfast
 import pytest
+from holdfast._shared.floor import LEVEL_MIN
+from holdfast_chaos.cluster import releases
 from holdfast_node.feature_levels import LEVEL_MAX
 
-from tests.integration.command_line import Holdfast
 from tests.integration.placement_calls import Placement
 from tests.integration.process_cluster import NodeProcess, ProcessCluster, eventually, verified
-from tests.release.released import environment as environment_of
-from tests.release.released import require
-from tests.release.stored_cluster import NAMESPACES, lead_all, on_stored_data, write
+from tests.integration.secured_cluster import command
+from tests.release import released, using
+from tests.release.stored_cluster import SPLITS, lead_all, write
+from tests.release.stored_features import connect
+from tests.release.working import worker
+from tests.repo.sources import ROOT
 
 pytestmark = pytest.mark.slow
 
-RELEASE = "0.1.0"
+Environment = dict[str, str]
 
 
 @pytest.fixture
-def released() -> dict[str, str]:
+def today() -> Environment:
+    return dict(os.environ)
+
+
+@pytest.fixture
+def release(today: Environment) -> Environment:
     """The environment in which Python imports the release."""
-    require(RELEASE)
-    return {**os.environ, **environment_of(RELEASE)}
+    released.require(releases.LATEST)
+    return today | released.environment(releases.LATEST)
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
-    """The release's data, without running nodes."""
-    with on_stored_data(RELEASE, tmp_path) as found:
-        yield found
+def cluster(tmp_path: Path, release: Environment) -> Iterator[ProcessCluster]:
+    """A new cluster of the release."""
+    with closing(ProcessCluster(tmp_path, splits=SPLITS, environment=release)) as running:
+        running.start(init=True)
+        yield running
+
+
+def restart(cluster: ProcessCluster, node: NodeProcess, environment: Environment) -> None:
+    assert node.stop() == 0, node.log()
+    cluster.environment = environment
+    cluster.start()
+
+
+def finalize(cluster: ProcessCluster) -> None:
+    eventually(lambda: not command(cluster, "cluster upgrade")["waits_for"], "all nodes report")
+    assert command(cluster, "cluster upgrade --finalize")["changed"]
+    eventually(lambda: not command(cluster, "cluster upgrade")["groups_behind"], "all shards have the level")
 
 
 def test_nodes_of_two_versions_replicate_the_same_state(
-    cluster: ProcessCluster, released: dict[str, str]
+    cluster: ProcessCluster, release: Environment, today: Environment
 ) -> None:
-    """After each step of an upgrade and a downgrade, the replaced node leads and all replicas are equal."""
-    today = cluster.environment
-    cluster.environment = released
-    cluster.start()
-    placement = Placement(cluster)
-    try:
-        for version, environment in (("today's", today), ("released", released)):
-            for node in cluster.nodes.values():
-                assert node.stop() == 0, node.log()
-                cluster.environment = environment
-                cluster.start()
-                lead_all(placement, node)
-                for name in NAMESPACES:
-                    asyncio.run(write(cluster.endpoints, name, f"{version} {node.number}"))
-                verified(cluster)
-    finally:
-        placement.close()
+    """After each step of an upgrade and a rollback, the replaced node leads and all replicas are equal."""
+    command(cluster, "namespace create fleet --hashed --noevict")
+    steps = [(node, environment) for environment in (today, release) for node in cluster.nodes.values()]
+    with closing(Placement(cluster)) as placement:
+        for step, (node, environment) in enumerate(steps):
+            restart(cluster, node, environment)
+            lead_all(placement, node)
+            asyncio.run(write(cluster.endpoints, "default", f"step {step}"))
+            with connect(cluster, "fleet") as client:
+                client.devices.update("lamp", {f"step {step}": step}, labels={"node": str(node.number)})
+                assert len(client.devices.sync("lamp", reported={"step": step}).patch) == step + 1
+                client.devices.update("deleted", {"step": step})
+                assert client.devices.delete("deleted")
+            verified(cluster)
 
 
 def test_finalizing_needs_all_nodes_and_shuts_the_release_out(
-    cluster: ProcessCluster, released: dict[str, str]
+    cluster: ProcessCluster, release: Environment, today: Environment
 ) -> None:
     """A refused finalization leaves the way back open. Tokens of the release stay valid afterwards."""
-    today, one, last = cluster.environment, cluster.nodes[1], cluster.nodes[max(cluster.nodes)]
-    command = Holdfast(one.address)
-
-    def restart(node: NodeProcess, environment: dict[str, str]) -> None:
-        node.stop()
-        cluster.environment = environment
-        cluster.start()
+    one, two, last = cluster.nodes.values()
 
     def refusal() -> str:
-        done = command("cluster", "upgrade", "--finalize")
-        assert done.status == 3, done
-        return done.err
+        return command(cluster, f"cluster upgrade --finalize --endpoints {one.address}", 3)["error"]
 
-    cluster.environment = released
-    cluster.start()
-    with holdfast.connect_blocking(cluster.endpoints) as client:
+    def program_levels() -> list[int]:
+        return [node["program_level"] for node in command(cluster, "cluster upgrade")["nodes"]]
+
+    with connect(cluster, "default") as client:
         client.put("before", "the upgrade")
         token = client.token
-    restart(one, today)  # the placement leader still runs the release
-    assert [node["program_level"] for node in command.json("cluster", "upgrade")["nodes"]][:2] == [
-        LEVEL_MAX,
-        0,
-    ]
-    assert f"does not know level {LEVEL_MAX}" in refusal()
+    restart(cluster, one, today)  # the placement leader still runs the release
+    eventually(lambda: program_levels() == [LEVEL_MAX, LEVEL_MIN, LEVEL_MIN], "each node has told its level")
+    assert f"level {LEVEL_MAX}" in refusal()
 
-    for node in list(cluster.nodes.values())[1:]:
-        restart(node, today)
+    for node in (two, last):
+        restart(cluster, node, today)
     last.stop()
     assert f"node {last.number} ({last.address}) is down" in refusal()
-    restart(one, released)
+    restart(cluster, one, release)
     for node in (one, last):
-        restart(node, today)
+        restart(cluster, node, today)
 
-    eventually(lambda: not command.json("cluster", "upgrade")["waits_for"], "all nodes report")
-    assert command.json("cluster", "upgrade", "--finalize")["changed"]
-    assert not command.json("cluster", "upgrade", "--finalize")["changed"]
-    eventually(lambda: not command.json("cluster", "upgrade")["groups_behind"], "all shards have the level")
+    finalize(cluster)
+    assert not command(cluster, "cluster upgrade --finalize")["changed"]
 
     last.stop()
-    cluster.environment = released
+    cluster.environment = release
     last.start()
     assert last.reap() == 1
     assert "format" in last.log().splitlines()[-1]
-    restart(one, today)
+    restart(cluster, one, today)
     with holdfast.connect_blocking(cluster.endpoints, session=token, level=holdfast.Level.SESSION) as client:
         assert client.get("before").value == b"the upgrade"
     verified(cluster)
+
+
+def use(cluster: ProcessCluster, name: str, environment: Environment) -> str:
+    """Runs using.py and a worker of one version. Returns the name that the shared cache holds."""
+    database = cluster.home / f"{name}.db"
+    program = [sys.executable, "-m", using.__name__, cluster.endpoints, str(database), name]
+    with worker(cluster.endpoints, cluster.home, using.destinations(database, name), environment):
+        return subprocess.check_output(program, cwd=ROOT, env=environment, text=True)
+
+
+def test_the_sdk_command_line_and_worker_of_each_version_work_with_the_nodes_of_the_other(
+    tmp_path: Path, release: Environment, today: Environment
+) -> None:
+    """Those of the release also do after the upgrade is finalized, and they read what today's has cached."""
+    with closing(ProcessCluster(tmp_path, nodes=1, environment=release)) as cluster:
+        cluster.start(init=True)
+        assert use(cluster, "today", today) == "today"
+
+        restart(cluster, cluster.nodes[1], today)
+        assert use(cluster, "upgraded", release) == "today"
+
+        finalize(cluster)
+        assert use(cluster, "finalized", release) == "today"

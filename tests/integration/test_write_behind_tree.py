@@ -1,4 +1,4 @@
-"""Today's worker, with only the permission that the manual gives it, at old and new nodes."""
+"""Write-behind on a table that refers to itself, by a worker with only the permission that it needs."""
 
 from __future__ import annotations
 
@@ -10,23 +10,18 @@ from holdfast import HoldfastError
 
 from tests.certificates import variables
 from tests.integration.secured_cluster import SecuredCluster
-from tests.release import released
 from tests.release.working import sql, worker
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("release", ["0.4.0", None])
-def test_the_removals_of_a_tree_are_stored_in_their_real_order(tmp_path: Path, release: str | None) -> None:
+def test_the_removals_of_a_tree_are_stored_in_their_real_order(tmp_path: Path) -> None:
     """A child that follows the renewal of its parent gets the new row. An earlier one protects the old."""
     file = tmp_path / "rows.db"
     sql(file, "CREATE TABLE tree (key TEXT PRIMARY KEY, value TEXT REFERENCES tree, old INT)")
     sql(file, "INSERT INTO tree VALUES ('root', NULL, NULL), ('a', 'root', 1), ('b', 'root', 1)")
 
     with closing(SecuredCluster(tmp_path, nodes=1)) as cluster:
-        if release:
-            released.require(release)
-            cluster.environment |= released.environment(release)
         cluster.start(init=True)
         cluster.token = cluster.run("auth enable")["secret"]
         cluster.run("namespace create tree")
