@@ -134,3 +134,9 @@ class TestRelease060(TestRelease050):
         then, now = record["restored level 7"], stored_level_7.find(cluster)
 
         assert differences(steady(then, raised_by_restore), steady(now, raised_by_restore)) == {}
+
+
+class TestRelease070(TestRelease060):
+    """test_stored_fleets.py has what this release added."""
+
+    release = "0.7.0"

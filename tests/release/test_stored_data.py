@@ -453,7 +453,14 @@ class TestRelease060(TestRelease050):
             assert client.devices.get_desired("from-row") == {"level": 2, "mode": "eco"}
 
 
-@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
+class TestRelease070(TestRelease060):
+    """test_stored_fleets.py has what this release added."""
+
+    release = "0.7.0"
+    level = 8
+
+
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0"])
 class TestOtherDirectories:
     """These clusters have no TLS, so they cannot run beside the cluster of a class above."""
 
