@@ -120,7 +120,7 @@ def _write_groups(cluster: ProcessCluster, when: str) -> None:
 
 
 def _follow_tables(cluster: ProcessCluster, when: str) -> None:
-    """Without regular comparisons, a change can reach the cluster only through the trigger's notes."""
+    """There are no regular comparisons, so that the age of the data makes no difference."""
     common = f"--to {when} --install"
     command(cluster, f"follow create users --prefix user/ {common} -n {invalidated_of(when)}")
     columns = "--devices --label site --compare-every 0"

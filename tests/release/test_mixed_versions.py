@@ -25,7 +25,7 @@ from tests.integration.secured_cluster import command
 from tests.release import released, using
 from tests.release.stored_cluster import SPLITS, lead_all, write
 from tests.release.stored_features import connect
-from tests.release.working import worker
+from tests.release.working import sql, worker
 from tests.repo.sources import ROOT
 
 pytestmark = pytest.mark.slow
@@ -146,3 +146,30 @@ def test_the_sdk_command_line_and_worker_of_each_version_work_with_the_nodes_of_
 
         finalize(cluster)
         assert use(cluster, "finalized", release) == "today"
+
+
+def test_a_follow_job_continues_from_its_position_with_the_other_version(
+    tmp_path: Path, release: Environment, today: Environment
+) -> None:
+    """A change that waited during the upgrade or the rollback arrives without a comparison."""
+    database = tmp_path / "fleet.db"
+    destinations = using.destinations(database, "fleet")
+    sql(database, "PRAGMA journal_mode = WAL")
+    sql(database, "CREATE TABLE lamps (id TEXT PRIMARY KEY, level INTEGER)")
+    with closing(ProcessCluster(tmp_path, nodes=1, environment=release)) as cluster:
+        cluster.start(init=True)
+        with worker(cluster.endpoints, tmp_path, destinations, release):
+            command(cluster, "follow create lamps --devices --install -n fleet-rows")
+        first = command(cluster, "follow status lamps")["last_comparison"]
+
+        for level, environment in enumerate((today, release)):
+            sql(database, f"INSERT OR REPLACE INTO lamps VALUES ('lamp', {level})")
+            restart(cluster, cluster.nodes[1], environment)
+            with (
+                worker(cluster.endpoints, tmp_path, destinations, environment),
+                connect(cluster, "fleet-rows") as client,
+            ):
+                client.wait_for_table()
+                assert client.devices.get_desired("lamp") == {"level": level}
+
+            assert command(cluster, "follow status lamps")["last_comparison"] == first is not None

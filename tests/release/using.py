@@ -101,7 +101,7 @@ class Run:
         for line in ("cluster status", "cluster upgrade", "node list", "shard list", "job list"):
             self._command(line)
         backups = self._database.with_suffix(".backups")
-        self._command(f"backup create {backups} -n {self._name}")
+        self._command(f"backup create {backups}")
         self._command(f"backup restore {backups} -n {self._name} --as {self._name}-copy")
         assert self._command(f"get a -n {self._name}-copy")["value"] == "4"
 
