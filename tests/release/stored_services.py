@@ -1,14 +1,8 @@
-"""Writes and reads what needs feature level 3: rights, authors, device documents, cached values and columns.
-
-As a program, it writes once more and prints what it then reads, with whichever SDK Python imports.
-"""
+"""Writes and reads what feature level 3 stores: rights, authors, devices, cached values and columns."""
 
 from __future__ import annotations
 
 import asyncio
-import inspect
-import json
-import sys
 from dataclasses import asdict
 from typing import Any, Final
 
@@ -64,8 +58,7 @@ def _connect(endpoints: str, namespace: str, token: str | None = None) -> Any:
 def _caches(client: holdfast.Client, when: str, load: Any) -> tuple[Cached[str, Any], Cached[str, bytes]]:
     seconds = 3600
     settings = {"prefix": f"{when}/cached/", "load": load, "ttl": seconds, "negative_ttl": seconds}
-    if "cache_timeout" in inspect.signature(Cached).parameters:  # a slow machine is no outage
-        settings["cache_timeout"] = WITHIN_S
+    settings["cache_timeout"] = WITHIN_S  # a slow machine is no outage
     return Cached(client, **settings), Cached(client, serializer=BYTES, **settings)
 
 
@@ -151,9 +144,3 @@ def find(cluster: ProcessCluster, saved: Found) -> Found:
         "access": {**access, "enabled": status["enabled"], "namespaces": status["namespaces"]},
         "authors": {line: command(cluster, line) for line in histories},
     }
-
-
-if __name__ == "__main__":
-    given = json.loads(sys.argv[2])
-    asyncio.run(write(sys.argv[1], TIMES[-1], given["secrets"]))
-    json.dump(asyncio.run(read(sys.argv[1], given)), sys.stdout)

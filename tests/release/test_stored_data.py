@@ -457,7 +457,6 @@ class TestRelease070(TestRelease060):
     """test_stored_fleets.py has what this release added."""
 
     release = "0.7.0"
-    level = 8
 
 
 @pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0"])
