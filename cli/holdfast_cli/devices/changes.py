@@ -16,8 +16,11 @@ ROWS_MAX: Final = 1000
 """The highest `limit` of Devices.History."""
 
 
-async def read(client: Client, device: str, section: str | None, limit: int) -> DevicesHistoryResponse | None:
-    """Returns the latest changes of a device, or None if it has neither a document nor a history."""
+async def read(client: Client, device: str, section: str, limit: int) -> DevicesHistoryResponse | None:
+    """Returns the latest changes of a device, or None if it has neither a document nor a history.
+
+    An empty `section` means all of them.
+    """
     request = DevicesHistoryRequest(
         device=text(device, "device"), section=section, limit=min(limit, ROWS_MAX)
     )

@@ -415,7 +415,9 @@ def history(options: Options, device: str, section: str | None, limit: int, name
     column. To record users, and the time at which a document is deleted, run `holdfast auth namespace NAME
     --authors`.
     """
-    kept = call_cluster(options, namespace, None, lambda client: changes.read(client, device, section, limit))
+    kept = call_cluster(
+        options, namespace, None, lambda client: changes.read(client, device, section or "", limit)
+    )
     kept = _existing(kept, device, namespace)
     rows = [changes.row_of(change) for change in kept.changes]
     columns: Columns[Fields] = {
