@@ -27,6 +27,8 @@ from holdfast_raft.transport.messages import (
     PeerMessage,
     RaftMessage,
     VoteReply,
+    append_of,
+    append_reply_of,
 )
 from holdfast_raft.wal.wal import Wal, WalOptions
 
@@ -47,7 +49,17 @@ def _as_row(message: PeerMessage) -> PeerMessage:
 
 
 def _singly(message: PeerMessage) -> list[str]:
-    return [*map(repr, message.each() if isinstance(message, Appends | AppendsReply) else [message])]
+    """Describes the message, or each of its rows as a message of its own."""
+    if isinstance(message, AppendsReply):
+        rows = message.rows
+        return [repr(append_reply_of(*rows[at : at + 3])) for at in range(0, len(rows), 4)]
+    if not isinstance(message, Appends):
+        return [repr(message)]
+    described, commands = [], iter(message.commands)
+    for at in range(0, len(message.heads), 6):
+        *head, count = message.heads[at : at + 6]
+        described.append(repr(append_of(*head, [next(commands) for _ in range(count)])))
+    return described
 
 
 class Replica:

@@ -40,7 +40,6 @@ PURE = (
     "holdfast_raft.errors",
     "holdfast_raft.state_machine",
     "holdfast_raft.transport.messages",
-    "holdfast_raft.transport.released_rounds",
     "holdfast_raft.transport.round_codec",
     "holdfast_raft.status",
     "holdfast_raft.transport.base",
@@ -280,7 +279,6 @@ STOPS_AT = {
     "holdfast_raft.v1": (
         "holdfast_raft.transport.handshake_codec",
         "holdfast_raft.transport.codec",
-        "holdfast_raft.transport.released_rounds",
         "holdfast_raft.transport.round_codec",
     ),
 }

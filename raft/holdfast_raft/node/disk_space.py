@@ -31,7 +31,7 @@ from holdfast_raft.snapshots.files import SnapshotDamaged
 from holdfast_raft.snapshots.reserve import Reserve
 from holdfast_raft.wal.wal import Wal
 
-logger = logging.getLogger("holdfast_raft.node.disk_room")  # Log filters rely on the released name.
+logger = logging.getLogger(__name__)
 
 AMPLE_BYTES = 8 << 30
 """With this much free space beyond what snapshots need, no space is reserved in advance."""

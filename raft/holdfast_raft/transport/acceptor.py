@@ -149,7 +149,7 @@ class Acceptor:
                 envelope = await stream.first_envelope()
             hello = _read_hello(envelope)
             self._check(stream, hello)
-            await self._check_identity(stream, hello)
+            await self._check_identity(hello)
             self._add_lane(stream, hello)
         except _RefusedError as refusal:
             stream.close(encode_goodbye(refusal.goodbye))
@@ -168,7 +168,7 @@ class Acceptor:
         """Raises _RefusedError if this node does not accept links from the sender."""
         objection = self._rules.certificate_objection(stream.certificate, hello)
         if recovered_as := self._owner.recovered_without(hello):  # even if its certificate is invalid now
-            if not objection:  # an older version does not end by itself
+            if not objection:  # it may go on serving its clients
                 self._rules.report_other_cluster(hello)
             why = f"the cluster was recovered without node {hello.node}: stop it"
             self._rules.log_refusal(f"node {hello.node} from {stream.peer}", why)
@@ -191,11 +191,11 @@ class Acceptor:
             epoch = self._owner.epoch_without(hello)  # even if its certificate was revoked with it
             raise _RefusedError(Goodbye(objection, lasting=True, other_cluster=address, epoch_without=epoch))
 
-    async def _check_identity(self, stream: PeerStream, hello: Hello) -> None:
+    async def _check_identity(self, hello: Hello) -> None:
         """Raises _RefusedError if this node is connected to another live process with the same identity."""
         refusal = await duplicate_identity.refusal(self._owner.link_to(hello.node), hello)
         if refusal is not None:
-            self._rules.log_refusal(f"node {hello.node} at {hello.address or stream.peer}", refusal.why)
+            self._rules.log_refusal(f"node {hello.node} at {hello.address}", refusal.why)
             raise _RefusedError(refusal)
 
     def _add_lane(self, stream: PeerStream, hello: Hello) -> None:

@@ -17,7 +17,7 @@ from typing import Any
 from google.protobuf.message import DecodeError
 
 from holdfast_raft.transport import messages as m
-from holdfast_raft.transport import released_rounds, round_codec
+from holdfast_raft.transport import round_codec
 from holdfast_raft.transport.handshake_codec import WireError
 from holdfast_raft.transport.messages import PeerMessage
 from holdfast_raft.v1 import peer_pb2 as pb
@@ -189,11 +189,9 @@ def decode(data: bytes) -> list[PeerMessage]:
             raise WireError("a kind of message that this version does not know")
         if kind in _NODE_READERS:
             decoded.append(_NODE_READERS[kind](getattr(wire, kind)))
-        elif kind in _GROUP_READERS:
+        else:
             body = _GROUP_READERS[kind](getattr(wire, kind))
             decoded.append(_new(m.RaftMessage, (wire.group, wire.term, body)))
-        else:
-            decoded.append(released_rounds.READERS[kind](wire))
     return decoded
 
 
@@ -257,5 +255,6 @@ _GROUP_READERS: dict[str, Callable[[Any], m.MessageBody]] = {
     "append": _read_append,
     "append_reply": lambda w: _new(m.AppendReply, (w.matched, w.index)),
     "match_notice": lambda w: m.MatchNotice(w.index),
+    "index_request": lambda _: m.Hurry(),
     "copy_entries": _read_copy_entries,
 }

@@ -20,7 +20,7 @@ from holdfast_raft.transport.link import Link
 from holdfast_raft.transport.stream import PeerStream, dial, locate
 
 QUERY_EPOCH: Final = (1 << 64) - 1
-"""The epoch of a hello that is only a query. No link has it, and older versions refuse it at once."""
+"""The epoch of a hello that is only a query. No link has it."""
 
 NO_DUPLICATE: Final = "no other process has this identity"
 """The answer to a query from an accepted peer. Keep the wording, because level_query.py reads it."""
@@ -51,7 +51,7 @@ connects.
 
 
 def is_same_process(one: Hello, other: Hello) -> bool:
-    """Returns whether two hellos come from one process. Older versions send a pid but no `boot`."""
+    """Returns whether two hellos come from one process."""
     return (one.boot, one.pid) == (other.boot, other.pid)
 
 
@@ -69,9 +69,8 @@ async def refusal(link: Link | None, hello: Hello) -> Goodbye | None:
 
 
 def _taken_by(holder: Hello) -> Goodbye:
-    where = holder.address or f"the process with HTTP at {holder.http}"
-    why = f"node {holder.node} is at {where} (pid {holder.pid}): two processes have its identity"
-    return Goodbye(why, lasting=True, holder=where, holder_boot=holder.boot)
+    why = f"node {holder.node} is at {holder.address} (pid {holder.pid}): two processes have its identity"
+    return Goodbye(why, lasting=True, holder=holder.address, holder_boot=holder.boot)
 
 
 async def _is_alive(link: Link) -> bool:

@@ -6,12 +6,7 @@ without encoding. Indexes and terms are those of Raft, and the name of a time en
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
-
-APPENDS_LEVEL: Final = 5
-"""The feature level needed to read `Appends`. Older peers get one `Append` for each group."""
-ROUNDS_LEVEL: Final = 6
-"""The feature level needed to read `ReadRound` and its reply. Older peers use released_rounds.py."""
+from typing import NamedTuple
 
 
 class Append(NamedTuple):
@@ -264,24 +259,11 @@ class Appends(NamedTuple):
     heads: list[int]
     commands: list[bytes]
 
-    def each(self) -> list[RaftMessage]:
-        messages, end = [], 0
-        for at in range(0, len(self.heads), 6):
-            group, term, prev_index, prev_term, commit_index, count = self.heads[at : at + 6]
-            start, end = end, end + count
-            messages.append(
-                append_of(group, term, prev_index, prev_term, commit_index, self.commands[start:end])
-            )
-        return messages
-
 
 class AppendsReply(NamedTuple):
     """A positive AppendReply for each of several groups; see peer.proto."""
 
     rows: list[int]
-
-    def each(self) -> list[RaftMessage]:
-        return [append_reply_of(*self.rows[at : at + 3]) for at in range(0, len(self.rows), 4)]
 
 
 def append_of(

@@ -27,15 +27,7 @@ from holdfast_raft.transport.dialer import Dialer
 from holdfast_raft.transport.handshake_codec import Goodbye, Hello
 from holdfast_raft.transport.handshake_rules import HANDSHAKE_SECONDS, HandshakeRules, KnownNodes
 from holdfast_raft.transport.link import MESSAGE_BYTES_MAX, Lane, Link
-from holdfast_raft.transport.messages import (
-    APPENDS_LEVEL,
-    ROUNDS_LEVEL,
-    Appends,
-    PeerMessage,
-    ReadRound,
-    ReadRoundReply,
-)
-from holdfast_raft.transport.released_rounds import encode_released
+from holdfast_raft.transport.messages import PeerMessage, ReadRound, ReadRoundReply
 from holdfast_raft.transport.round_codec import encode_round
 from holdfast_raft.transport.stream import PeerStream, Resolver, unresolved
 from holdfast_raft.transport.tls import Certificate, PeerTls
@@ -173,12 +165,8 @@ class TcpTransport:
         link = self._links.get(peer)
         if link is None or not link.is_open:
             return False
-        if link.hello.program_level < APPENDS_LEVEL and isinstance(message, Appends):
-            return all([self.send(peer, each) for each in message.each()])  # noqa: C419 - all are sent
         last, encoded = self._last_encoded
-        if link.hello.program_level < ROUNDS_LEVEL and isinstance(message, ReadRound | ReadRoundReply):
-            encoded = encode_released(message)
-        elif message is not last:  # the same object often goes to several peers in a row
+        if message is not last:  # the same object often goes to several peers in a row
             encoded = encode(message)
             assert len(encoded) <= MESSAGE_BYTES_MAX, f"a message has {len(encoded)} bytes"
             self._last_encoded = (message, encoded)
@@ -200,7 +188,7 @@ class TcpTransport:
 
     def send_round(self, peer: int, message: ReadRound | ReadRoundReply) -> None:
         link = self._links.get(peer)
-        if self._staged or link is None or not link.is_open or link.hello.program_level < ROUNDS_LEVEL:
+        if self._staged or link is None or not link.is_open:
             self.send(peer, message)
             self.flush()
         else:  # the limit of the queue is checked with the next heartbeat
@@ -375,8 +363,7 @@ class TcpTransport:
                     self._rules.log_refusal(address, f"the peer refuses this node: {answer.why}")
 
     def _report_address(self, hello: Hello) -> None:
-        if hello.address:
-            self._listener.peer_moved(hello.node, hello.address, hello.peer_address)
+        self._listener.peer_moved(hello.node, hello.address, hello.peer_address)
 
     def _reported_address(self, peer: int) -> str:
         """Returns the peer address that a peer has reported, or '' if it is not connected."""

@@ -68,6 +68,10 @@ Global___Envelope: _TypeAlias = Envelope  # noqa: Y015
 
 @_typing.final
 class Hello(_message.Message):
+    """A node reads the Hello and the Goodbye of every release, so that it can refuse one that is too old and say why. Any
+    field may therefore be absent.
+    """
+
     DESCRIPTOR: _descriptor.Descriptor
 
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
@@ -104,13 +108,13 @@ class Hello(_message.Message):
     zone: _builtins.str
     boot: _builtins.int
     """Identifies the sender's process: the wall clock at its start in ms, times 2^20, plus a random number. Of
-    two processes with one identity, the one with the smaller value started first. 0: an older version.
+    two processes with one identity, the one with the smaller value started first.
     """
     address: _builtins.str
-    """The sender's addresses for clients and for other nodes, HOST:PORT. Absent: an older version."""
+    """The sender's addresses for clients and for other nodes, HOST:PORT."""
     peer_address: _builtins.str
     met: _builtins.int
-    """The incarnation of the receiver when the sender met it. 0: they have not met, or an older version."""
+    """The incarnation of the receiver when the sender met it. 0: they have not met."""
     program_level: _builtins.int
     """The highest feature level that the sender's program knows."""
     tls: _builtins.str
@@ -121,9 +125,9 @@ class Hello(_message.Message):
     admits_strangers: _builtins.bool
     """Other machines can connect to it without a certificate, so it is open to them without access control."""
     met_node: _builtins.int
-    """The node that `met` is about: another one may answer at its address. 0: none, or an older version."""
+    """The node that `met` is about: another one may answer at its address. 0: none."""
     cluster_incarnation: _builtins.int
-    """Of the sender's cluster. 0: not known yet, feature level 0, or an older version."""
+    """Of the sender's cluster. 0: not known yet."""
     def __init__(
         self,
         *,
@@ -231,13 +235,10 @@ class Message(_message.Message):
     SNAPSHOT_CHUNK_FIELD_NUMBER: _builtins.int
     SNAPSHOT_REPLY_FIELD_NUMBER: _builtins.int
     INDEX_REQUEST_FIELD_NUMBER: _builtins.int
-    INDEX_REPLY_FIELD_NUMBER: _builtins.int
     GROUP_PAYLOAD_FIELD_NUMBER: _builtins.int
     REPLICA_RETIRED_FIELD_NUMBER: _builtins.int
     HEARTBEATS_FIELD_NUMBER: _builtins.int
     HEARTBEAT_REPLIES_FIELD_NUMBER: _builtins.int
-    CONFIRM_FIELD_NUMBER: _builtins.int
-    CONFIRM_REPLY_FIELD_NUMBER: _builtins.int
     REPLICA_CREATED_FIELD_NUMBER: _builtins.int
     NODE_PAYLOAD_FIELD_NUMBER: _builtins.int
     COPY_PULL_FIELD_NUMBER: _builtins.int
@@ -256,8 +257,7 @@ class Message(_message.Message):
     node.
     """
     read_round: _builtins.bytes
-    """A read round and its reply go only to a peer whose program knows feature level 6. Others get Confirm and
-    IndexRequest. A single get waits for both, so they are plain numbers of 8 bytes each, little endian:
+    """A single get waits for a read round and its reply, so they are plain numbers of 8 bytes each, little endian:
     - the nonce, which is higher than that of any earlier round of the sending process
     - how many numbers the next part has
     - rows of group and term, for the groups that the sender leads
@@ -294,8 +294,6 @@ class Message(_message.Message):
     @_builtins.property
     def index_request(self) -> Global___IndexRequest: ...
     @_builtins.property
-    def index_reply(self) -> Global___IndexReply: ...
-    @_builtins.property
     def group_payload(self) -> Global___GroupPayload: ...
     @_builtins.property
     def replica_retired(self) -> Global___ReplicaRetired: ...
@@ -303,12 +301,6 @@ class Message(_message.Message):
     def heartbeats(self) -> Global___Heartbeats: ...
     @_builtins.property
     def heartbeat_replies(self) -> Global___HeartbeatReplies: ...
-    @_builtins.property
-    def confirm(self) -> Global___Confirm:
-        """A round of read confirmations."""
-
-    @_builtins.property
-    def confirm_reply(self) -> Global___ConfirmReply: ...
     @_builtins.property
     def replica_created(self) -> Global___ReplicaCreated: ...
     @_builtins.property
@@ -326,9 +318,7 @@ class Message(_message.Message):
     @_builtins.property
     def match_notice(self) -> Global___MatchNotice: ...
     @_builtins.property
-    def appends(self) -> Global___Appends:
-        """Only to a peer whose program knows feature level 5."""
-
+    def appends(self) -> Global___Appends: ...
     @_builtins.property
     def appends_reply(self) -> Global___AppendsReply: ...
     def __init__(
@@ -347,13 +337,10 @@ class Message(_message.Message):
         snapshot_chunk: Global___SnapshotChunk | None = ...,
         snapshot_reply: Global___SnapshotReply | None = ...,
         index_request: Global___IndexRequest | None = ...,
-        index_reply: Global___IndexReply | None = ...,
         group_payload: Global___GroupPayload | None = ...,
         replica_retired: Global___ReplicaRetired | None = ...,
         heartbeats: Global___Heartbeats | None = ...,
         heartbeat_replies: Global___HeartbeatReplies | None = ...,
-        confirm: Global___Confirm | None = ...,
-        confirm_reply: Global___ConfirmReply | None = ...,
         replica_created: Global___ReplicaCreated | None = ...,
         node_payload: Global___NodePayload | None = ...,
         copy_pull: Global___CopyPull | None = ...,
@@ -366,11 +353,11 @@ class Message(_message.Message):
         read_round: _builtins.bytes = ...,
         read_round_reply: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["append", b"append", "append_reply", b"append_reply", "appends", b"appends", "appends_reply", b"appends_reply", "confirm", b"confirm", "confirm_reply", b"confirm_reply", "copy_chunk", b"copy_chunk", "copy_entries", b"copy_entries", "copy_pull", b"copy_pull", "copy_refused", b"copy_refused", "group_payload", b"group_payload", "heartbeat_replies", b"heartbeat_replies", "heartbeats", b"heartbeats", "index_reply", b"index_reply", "index_request", b"index_request", "kind", b"kind", "match_notice", b"match_notice", "node_payload", b"node_payload", "pre_vote", b"pre_vote", "pre_vote_reply", b"pre_vote_reply", "read_round", b"read_round", "read_round_reply", b"read_round_reply", "replica_created", b"replica_created", "replica_retired", b"replica_retired", "snapshot_chunk", b"snapshot_chunk", "snapshot_reply", b"snapshot_reply", "term_notice", b"term_notice", "timeout_now", b"timeout_now", "vote", b"vote", "vote_reply", b"vote_reply"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["append", b"append", "append_reply", b"append_reply", "appends", b"appends", "appends_reply", b"appends_reply", "copy_chunk", b"copy_chunk", "copy_entries", b"copy_entries", "copy_pull", b"copy_pull", "copy_refused", b"copy_refused", "group_payload", b"group_payload", "heartbeat_replies", b"heartbeat_replies", "heartbeats", b"heartbeats", "index_request", b"index_request", "kind", b"kind", "match_notice", b"match_notice", "node_payload", b"node_payload", "pre_vote", b"pre_vote", "pre_vote_reply", b"pre_vote_reply", "read_round", b"read_round", "read_round_reply", b"read_round_reply", "replica_created", b"replica_created", "replica_retired", b"replica_retired", "snapshot_chunk", b"snapshot_chunk", "snapshot_reply", b"snapshot_reply", "term_notice", b"term_notice", "timeout_now", b"timeout_now", "vote", b"vote", "vote_reply", b"vote_reply"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["append", b"append", "append_reply", b"append_reply", "appends", b"appends", "appends_reply", b"appends_reply", "confirm", b"confirm", "confirm_reply", b"confirm_reply", "copy_chunk", b"copy_chunk", "copy_entries", b"copy_entries", "copy_pull", b"copy_pull", "copy_refused", b"copy_refused", "group", b"group", "group_payload", b"group_payload", "heartbeat_replies", b"heartbeat_replies", "heartbeats", b"heartbeats", "index_reply", b"index_reply", "index_request", b"index_request", "kind", b"kind", "match_notice", b"match_notice", "node_payload", b"node_payload", "pre_vote", b"pre_vote", "pre_vote_reply", b"pre_vote_reply", "read_round", b"read_round", "read_round_reply", b"read_round_reply", "replica_created", b"replica_created", "replica_retired", b"replica_retired", "snapshot_chunk", b"snapshot_chunk", "snapshot_reply", b"snapshot_reply", "term", b"term", "term_notice", b"term_notice", "timeout_now", b"timeout_now", "vote", b"vote", "vote_reply", b"vote_reply"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["append", b"append", "append_reply", b"append_reply", "appends", b"appends", "appends_reply", b"appends_reply", "copy_chunk", b"copy_chunk", "copy_entries", b"copy_entries", "copy_pull", b"copy_pull", "copy_refused", b"copy_refused", "group", b"group", "group_payload", b"group_payload", "heartbeat_replies", b"heartbeat_replies", "heartbeats", b"heartbeats", "index_request", b"index_request", "kind", b"kind", "match_notice", b"match_notice", "node_payload", b"node_payload", "pre_vote", b"pre_vote", "pre_vote_reply", b"pre_vote_reply", "read_round", b"read_round", "read_round_reply", b"read_round_reply", "replica_created", b"replica_created", "replica_retired", b"replica_retired", "snapshot_chunk", b"snapshot_chunk", "snapshot_reply", b"snapshot_reply", "term", b"term", "term_notice", b"term_notice", "timeout_now", b"timeout_now", "vote", b"vote", "vote_reply", b"vote_reply"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["append", "append_reply", "vote", "vote_reply", "pre_vote", "pre_vote_reply", "term_notice", "timeout_now", "snapshot_chunk", "snapshot_reply", "index_request", "index_reply", "group_payload", "replica_retired", "heartbeats", "heartbeat_replies", "confirm", "confirm_reply", "replica_created", "node_payload", "copy_pull", "copy_chunk", "copy_entries", "copy_refused", "match_notice", "appends", "appends_reply", "read_round", "read_round_reply"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["append", "append_reply", "vote", "vote_reply", "pre_vote", "pre_vote_reply", "term_notice", "timeout_now", "snapshot_chunk", "snapshot_reply", "index_request", "group_payload", "replica_retired", "heartbeats", "heartbeat_replies", "replica_created", "node_payload", "copy_pull", "copy_chunk", "copy_entries", "copy_refused", "match_notice", "appends", "appends_reply", "read_round", "read_round_reply"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -650,49 +637,20 @@ Global___SnapshotReply: _TypeAlias = SnapshotReply  # noqa: Y015
 
 @_typing.final
 class IndexRequest(_message.Message):
-    """A follower asks the leader for a read index, for its own reads. Request 0: it is no longer patient."""
+    """A follower asks the leader for prompt commit indexes, because somebody waits for its state."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
-    REQUEST_FIELD_NUMBER: _builtins.int
-    request: _builtins.int
     def __init__(
         self,
-        *,
-        request: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___IndexRequest: _TypeAlias = IndexRequest  # noqa: Y015
-
-@_typing.final
-class IndexReply(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    REQUEST_FIELD_NUMBER: _builtins.int
-    OK_FIELD_NUMBER: _builtins.int
-    INDEX_FIELD_NUMBER: _builtins.int
-    request: _builtins.int
-    ok: _builtins.bool
-    index: _builtins.int
-    def __init__(
-        self,
-        *,
-        request: _builtins.int = ...,
-        ok: _builtins.bool = ...,
-        index: _builtins.int = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["index", b"index", "ok", b"ok", "request", b"request"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___IndexReply: _TypeAlias = IndexReply  # noqa: Y015
 
 @_typing.final
 class GroupPayload(_message.Message):
@@ -964,9 +922,7 @@ class Heartbeats(_message.Message):
     wall_ms: _builtins.int
     """The sender's wall clock, in ms since 1970."""
     only_commits: _builtins.bool
-    """Only the commit indexes are news, and no reply is needed. The times in ns are 0, so an earlier release
-    takes the message as a heartbeat that proves nothing.
-    """
+    """Only the commit indexes are news, and no reply is needed. The times in ns are 0."""
     @_builtins.property
     def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Each list has one value for each group that the sender leads and the receiver has a replica of. Columns
@@ -1029,7 +985,7 @@ class HeartbeatReplies(_message.Message):
     promise_ms: _builtins.int
     """For so long the sender helps to elect no other leader of those of `groups` that asked for it."""
     reached_nodes: _builtins.int
-    """How many nodes the sender reaches, with itself. 0: its release does not tell. It needs no feature level."""
+    """How many nodes the sender reaches, with itself."""
     is_unfit: _builtins.bool
     """The sender's disk lags or is full, or it is shutting down, so it should be offered no leadership."""
     @_builtins.property
@@ -1134,84 +1090,3 @@ class HigherTerm(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___HigherTerm: _TypeAlias = HigherTerm  # noqa: Y015
-
-@_typing.final
-class Confirm(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    BOOT_FIELD_NUMBER: _builtins.int
-    COUNTER_FIELD_NUMBER: _builtins.int
-    GROUPS_FIELD_NUMBER: _builtins.int
-    boot: _builtins.int
-    """Together they identify the round: a random id of the process and a counter."""
-    counter: _builtins.int
-    @_builtins.property
-    def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupTerm]: ...
-    def __init__(
-        self,
-        *,
-        boot: _builtins.int = ...,
-        counter: _builtins.int = ...,
-        groups: _abc.Iterable[Global___GroupTerm] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot", b"boot", "counter", b"counter", "groups", b"groups"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___Confirm: _TypeAlias = Confirm  # noqa: Y015
-
-@_typing.final
-class GroupTerm(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    GROUP_FIELD_NUMBER: _builtins.int
-    TERM_FIELD_NUMBER: _builtins.int
-    group: _builtins.int
-    term: _builtins.int
-    def __init__(
-        self,
-        *,
-        group: _builtins.int = ...,
-        term: _builtins.int = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "term", b"term"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___GroupTerm: _TypeAlias = GroupTerm  # noqa: Y015
-
-@_typing.final
-class ConfirmReply(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    BOOT_FIELD_NUMBER: _builtins.int
-    COUNTER_FIELD_NUMBER: _builtins.int
-    GROUPS_FIELD_NUMBER: _builtins.int
-    OTHERS_FIELD_NUMBER: _builtins.int
-    boot: _builtins.int
-    counter: _builtins.int
-    @_builtins.property
-    def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """The groups that accept the leader. A requested group that is not in the answer does not accept it."""
-
-    @_builtins.property
-    def others(self) -> _containers.RepeatedCompositeFieldContainer[Global___HigherTerm]: ...
-    def __init__(
-        self,
-        *,
-        boot: _builtins.int = ...,
-        counter: _builtins.int = ...,
-        groups: _abc.Iterable[_builtins.int] | None = ...,
-        others: _abc.Iterable[Global___HigherTerm] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot", b"boot", "counter", b"counter", "groups", b"groups", "others", b"others"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___ConfirmReply: _TypeAlias = ConfirmReply  # noqa: Y015

@@ -8,8 +8,6 @@ from functools import partial
 
 from holdfast_raft.transport.codec import decode, encode
 from holdfast_raft.transport.handshake_codec import WireError, goodbye_in
-from holdfast_raft.transport.messages import ReadRound, ReadRoundReply
-from holdfast_raft.transport.released_rounds import encode_released
 from holdfast_raft.v1 import peer_pb2 as pb
 
 from tests.fuzz.protobufs import filled
@@ -33,11 +31,7 @@ def check(data: bytes) -> bool:
     except WireError:
         return False
     for message in messages:
-        if isinstance(message, ReadRound | ReadRoundReply) and message.nonce >> 64:
-            # Only the messages of earlier releases have room for such a nonce. They leave out an empty round.
-            assert decode(encode_released(message)) == ([message] if any(message[1:]) else [])
-        else:
-            assert decode(encode(message)) == [message]
+        assert decode(encode(message)) == [message]
     return True
 
 

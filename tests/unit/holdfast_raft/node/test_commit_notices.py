@@ -5,9 +5,7 @@ from __future__ import annotations
 import pytest
 from holdfast_raft.node.commit_notices import COMMIT_DELAY, CommitNotices
 from holdfast_raft.simulation import SimClock, World
-from holdfast_raft.transport.codec import decode, encode
 from holdfast_raft.transport.messages import Append, Appends, Commits, Heartbeats, PeerMessage, RaftMessage
-from holdfast_raft.v1 import peer_pb2
 
 from tests.sim.cluster import Cluster, SimNode
 
@@ -109,28 +107,6 @@ def test_a_notice_commits_no_entry_that_its_leader_has_not_matched() -> None:
     take(follower, new.number, Commits(0, ((2, term + 1, last + 1),)))
 
     assert (group.journal.last_index, group.commit_index) == (last + 1, last)
-
-
-def as_read_without_the_flag(_source: int, _target: int, message: PeerMessage) -> PeerMessage | None:
-    """What an earlier release reads in a notice. Real heartbeats are lost."""
-    if not isinstance(message, Commits):
-        return None if isinstance(message, Heartbeats) else message
-    envelope = peer_pb2.Envelope.FromString(encode(message))
-    envelope.messages[0].heartbeats.ClearField("only_commits")
-    return decode(envelope.SerializeToString())[0]
-
-
-def test_a_notice_that_is_taken_as_a_heartbeat_commits_and_proves_no_age() -> None:
-    """Neither on the follower, nor on the leader, which receives a reply to it."""
-    cluster, leader, follower = settled()
-    cluster.network.tamper = as_read_without_the_flag
-    cluster.world.run_for(0.1)
-
-    cluster.write(b"v")
-    cluster.world.run_for(0.05)
-
-    assert follower.tape() == [b"v"]
-    assert min(node.group().staleness_ms() for node in (leader, follower)) > 140
 
 
 def test_a_spare_for_whose_state_somebody_waits_gets_each_entry_at_once() -> None:

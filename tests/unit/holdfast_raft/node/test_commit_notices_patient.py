@@ -55,7 +55,7 @@ def test_a_patient_spare_gets_the_entries_of_all_groups_in_one_message() -> None
     cluster.world.run_for(0.08)
 
     [rows] = cluster.sent_to(cluster.spare.number, Appends)
-    assert [(row.group, len(row.body.entries)) for row in rows.each()] == [(2, 2), (3, 2)]
+    assert (rows.heads[0::6], rows.heads[5::6]) == ([2, 3], [2, 2])
     assert len(cluster.sent_to(cluster.head.number, AppendsReply)) == 1
     assert not any(isinstance(message, Commits) for _, message in cluster.sent)
 

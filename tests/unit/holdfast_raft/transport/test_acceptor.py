@@ -134,7 +134,7 @@ def test_the_dialler_refuses_an_acceptor_that_is_not_admitted(caplog):
 
     async def run():
         one, two = Node(1), Node(2, incarnation=2001)
-        two.transport._rules.proof_of_other_cluster = lambda _: ""  # as an older version, it accepts
+        two.transport._rules.proof_of_other_cluster = lambda _: ""  # so it accepts
         async with running(one, two):
             await two.seen.until_told("disconnected")
             assert one.seen.events == []

@@ -177,6 +177,14 @@ def test_a_round_that_lacks_numbers_is_an_error(field, data):
         decode(pb.Envelope(messages=[{field: data}]).SerializeToString())
 
 
+def test_a_hurry_is_an_empty_index_request():
+    hurry = m.RaftMessage(2, 5, m.Hurry())
+    request = pb.Envelope(messages=[{"group": 2, "term": 5, "index_request": {}}]).SerializeToString()
+
+    assert encode(hurry) == request
+    assert decode(request) == [hurry]
+
+
 def test_a_hello_in_the_middle_is_an_error():
     """The sender's identity comes only once, at the start."""
     with pytest.raises(WireError, match="a hello after"):

@@ -9,7 +9,6 @@ from types import SimpleNamespace
 import pytest
 import uvloop
 from holdfast_raft.transport import duplicate_identity
-from holdfast_raft.transport.handshake_codec import encode_hello
 from holdfast_raft.transport.link import Link
 
 from tests import counted_time
@@ -151,19 +150,6 @@ def test_a_peer_reports_its_address():
             again.transport.set_peers({1: one.address})
             await again.transport.find_other_process()
             assert one.addresses[-1] == (2, "127.0.0.1:73")
-
-    uvloop.run(run())
-
-
-def test_an_older_version_reports_no_address():
-    """Its hello has no address, so nothing is reported."""
-
-    async def run():
-        async with acceptor() as two, Caller(two.port, epoch=5) as caller:
-            caller.control.write(encode_hello(caller.hello))
-            caller.bulk.write(encode_hello(caller.hello))
-            await two.seen.until_told("connected")
-            assert two.addresses == []
 
     uvloop.run(run())
 

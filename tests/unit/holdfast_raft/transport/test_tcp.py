@@ -10,10 +10,7 @@ from holdfast_raft.transport import tcp
 from holdfast_raft.transport.codec import decode, encode
 from holdfast_raft.transport.handshake_codec import encode_hello
 from holdfast_raft.transport.messages import (
-    APPENDS_LEVEL,
-    ROUNDS_LEVEL,
     Append,
-    Appends,
     Heartbeats,
     RaftMessage,
     ReadRound,
@@ -45,61 +42,12 @@ def test_messages_of_a_lane_arrive_once_and_in_order():
     uvloop.run(run())
 
 
-@pytest.mark.parametrize("level", [APPENDS_LEVEL - 1, APPENDS_LEVEL])
-def test_a_peer_of_an_earlier_release_gets_each_row_as_a_message(level):
-    """In order, and before what was sent after the rows."""
-    rows = Appends([2, 3, 10, 2, 9, 2, 4, 1, 5, 1, 5, 1], [b"a", b"b", b"c"])
-    singly = [
-        RaftMessage(2, 3, Append(10, 2, 9, ((3, b"a"), (3, b"b")))),
-        RaftMessage(4, 1, Append(5, 1, 5, ((1, b"c"),))),
-    ]
-    expected = [*(singly if level < APPENDS_LEVEL else [rows]), say(1)]
-
-    async def run():
-        async with pair(program_level=level) as (one, two):
-            assert one.transport.send(2, rows)
-            assert one.transport.send(2, say(1))
-            one.transport.flush()
-            await two.seen.until(lambda: two.seen.events[-1] == ("received", 1, say(1)))
-            assert [event[2] for event in two.seen.events[1:]] == expected
-
-    uvloop.run(run())
-
-
-@pytest.mark.parametrize("level", [0, ROUNDS_LEVEL - 1, ROUNDS_LEVEL])
-def test_a_peer_of_an_earlier_release_gets_read_rounds_in_its_own_messages(level):
-    """Those are read as parts of a round. A reply without rows is no message there, and does no harm."""
-    whole = [
-        ReadRound(7, [2, 5], [3, 6]),
-        ReadRoundReply(8, [], [], []),
-        ReadRoundReply(9, [2], [], [3, 6, 40]),
-    ]
-    in_parts = [
-        ReadRound(7, [2, 5], []),
-        ReadRound(7, [], [3, 6]),
-        ReadRoundReply(9, [2], [], []),
-        ReadRoundReply(9, [], [], [3, 6, 40]),
-    ]
-    expected = [*(in_parts if level < ROUNDS_LEVEL else whole), say(1)]
-
-    async def run():
-        async with pair(program_level=level) as (one, two):
-            for message in whole:
-                one.transport.send_round(2, message)
-            assert one.transport.send(2, say(1))
-            one.transport.flush()
-            await two.seen.until(lambda: two.seen.events[-1] == ("received", 1, say(1)))
-            assert [event[2] for event in two.seen.events[1:]] == expected
-
-    uvloop.run(run())
-
-
 def test_a_round_leaves_without_a_flush_and_overtakes_no_queued_message():
     """A reply names an index, and the entries up to it were queued before."""
     expected = [say(1), ReadRoundReply(9, [], [], [3, 6, 40]), ReadRound(7, [2, 5], [])]
 
     async def run():
-        async with pair(program_level=ROUNDS_LEVEL) as (one, two):
+        async with pair() as (one, two):
             assert one.transport.send(2, expected[0])
             one.transport.send_round(2, expected[1])
             one.transport.send_round(2, expected[2])

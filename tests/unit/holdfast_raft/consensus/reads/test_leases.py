@@ -104,8 +104,7 @@ def test_a_sleeping_leader_keeps_its_lease_until_it_is_switched_off(nodes: int) 
     assert not leader.group().has_lease()
 
 
-def test_followers_of_an_earlier_release_give_no_lease() -> None:
-    """They do not read the request for a promise."""
+def test_followers_that_are_not_asked_for_a_promise_give_no_lease() -> None:
     cluster, leader = leased()
     cluster.network.tamper = lambda _, __, it: it._replace(leased=()) if isinstance(it, Heartbeats) else it
 
