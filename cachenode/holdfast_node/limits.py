@@ -267,7 +267,7 @@ CHUNK_BYTES_MAX: Final = 256 * KIB
 
 # ---- a node's memory (quotas/memory.py) --------------------------------------------------------------
 
-# The memory that a key and a deadline take in release 0.5.0, besides what counts against the budget.
+# The memory that a key and a deadline take outside a page, besides what counts against the budget.
 KEY_MEMORY_BYTES: Final = 112
 DEADLINE_MEMORY_BYTES: Final = 80
 # The share of a node's key memory that non-evicting namespaces may fill before they get OUT_OF_SPACE. The

@@ -18,6 +18,7 @@ from holdfast.shardmap import Replica, ShardMap
 from holdfast.shardmap import Shard as MapEntry
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.state import State
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.node.initial_cluster import InitialCluster
 from holdfast_node.node.learner import LearnerStateMachine
@@ -210,7 +211,6 @@ class CoreCluster(ShardCluster):
         cuts: tuple[bytes, ...] = (),
         together: bool = False,
         eviction_policy: str = "",
-        level: int = 0,
         **limits: Any,
     ) -> None:
         """Creates and starts the nodes.
@@ -220,7 +220,6 @@ class CoreCluster(ShardCluster):
             cuts: the boundaries of the first shards.
             together: the first shards are on the same nodes. Otherwise each starts one node further.
             eviction_policy: the name of the namespace's policy; '': CLOCK.
-            level: the feature level that the cluster starts with.
             policy, limits: see ShardCluster.
         """
         space = Namespace(
@@ -231,7 +230,7 @@ class CoreCluster(ShardCluster):
             limits=Limits(*policy.limit),
             eviction_policy=eviction_policy,
         )
-        self.beginning = beginning(nodes, space, cuts, level, together=together)
+        self.beginning = beginning(nodes, space, cuts, together=together)
         self.check_entry: Callable[[LineageBook], None] = lambda _: None
         """Called with the book of a shard after each apply. It may raise Violation."""
         self.listeners: list[Callable[[str, int], None]] = []
@@ -361,7 +360,7 @@ def node_at(address: str) -> int:
 
 
 def beginning(
-    nodes: int, space: Namespace, cuts: tuple[bytes, ...], level: int, *, together: bool = False
+    nodes: int, space: Namespace, cuts: tuple[bytes, ...], *, together: bool = False
 ) -> InitialCluster:
     """A cluster with one namespace, as its configuration would define it."""
     numbers = range(1, nodes + 1)
@@ -382,7 +381,7 @@ def beginning(
         (space,),
         tuple(rows),
         placement,
-        level=level,
+        level=LEVEL_MAX,
     )
     return InitialCluster(
         ClusterMetadata(ShardMap(1, entries), news, placement, spaces, PLACEMENT_GROUP), first

@@ -108,7 +108,8 @@ class LineageModel(Model):
         answer, revision = self._answer, self.revision
         if op.consumer:
             self.confirms.append((op.range, op.feature, answer, self.stamp))
-        if answer.error and (op.consumer or "consumer" in answer.message):
+        is_of_queues = "consumer" in answer.message or "is not cached" in answer.message
+        if answer.error and (op.consumer or is_of_queues):
             raise Refused(Reason(answer.error))
         if op.consumer:
             self.revision += bool(op.feature.refusals) or answer.revision > revision

@@ -205,7 +205,7 @@ PROFILES["queues"] = Profile(
     reshape_acts=(5, 8),
     consumers={"crash-worker": 1, "table-down": 2},
 )  # fmt: skip
-PROFILES["readers"] = PROFILES["queues"]  # at feature level 5
+PROFILES["readers"] = PROFILES["queues"]  # with workers that hold leases
 PROFILES["time"] = Profile(  # all clocks are right
     {"pause-and-lead": 5, "pause": 2, "transfer": 3, "slow-disks": 4, "slow-link": 4, "kill": 2,
      "power-all": 1, "isolate": 2, "stall": 1},

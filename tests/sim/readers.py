@@ -1,4 +1,4 @@
-"""The consumers of feature level 5: workers that hold leases, and a table that checks marks and leases."""
+"""Consumers with readers: workers that hold leases, and a table that checks marks and leases."""
 
 from __future__ import annotations
 

@@ -15,13 +15,6 @@ from unittest.mock import patch
 
 from holdfast_node.cache.encoding.commands import encode_expire
 from holdfast_node.cache.policy import Consumer, Policy
-from holdfast_node.feature_levels import (
-    EVICTION_LEVEL,
-    IDEMPOTENCY_LEVEL,
-    QUEUES_LEVEL,
-    READERS_LEVEL,
-    REAL_TIME_LEVEL,
-)
 from holdfast_node.placement import namespaces
 from holdfast_node.placement.cluster import PlannerRule, Planning
 from holdfast_node.placement.commands import SetNamespace, SetPlanning
@@ -218,7 +211,7 @@ class EvictionSchedule(ReshapeSchedule):
 
     def _settings(self, rng: random.Random) -> dict[str, Any]:
         name = evictions.NAMES[self.plan.seed % len(evictions.NAMES)]
-        return {"policy": evictions.first_policy(rng), "eviction_policy": name, "level": EVICTION_LEVEL}
+        return {"policy": evictions.first_policy(rng), "eviction_policy": name}
 
     def _fault(self, kind: str) -> Fault:
         return evictions.ACTS.get(kind) or super()._fault(kind)
@@ -250,7 +243,7 @@ class TimeSchedule(ReshapeSchedule):
             return super().run()
 
     def _settings(self, rng: random.Random) -> dict[str, Any]:
-        return {"policy": Policy(), "level": REAL_TIME_LEVEL}
+        return {"policy": Policy()}
 
 
 class IdempotencySchedule(ReshapeSchedule):
@@ -262,7 +255,7 @@ class IdempotencySchedule(ReshapeSchedule):
             return super().run()
 
     def _settings(self, rng: random.Random) -> dict[str, Any]:
-        return {"policy": Policy(), "level": IDEMPOTENCY_LEVEL}
+        return {"policy": Policy()}
 
     def _make_client(self, number: int, profile: Profile) -> Client:
         kind = Roamer if number == 2 else idempotency.KeyedWriter
@@ -272,7 +265,6 @@ class IdempotencySchedule(ReshapeSchedule):
 class QueueSchedule(ReshapeSchedule):
     """Reshapes of a namespace whose changes go to a database and to a copy."""
 
-    LEVEL: int = QUEUES_LEVEL
     LEDGER, WORKER = Ledger, consumers.Worker
 
     def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:
@@ -298,7 +290,7 @@ class QueueSchedule(ReshapeSchedule):
 
     def _settings(self, rng: random.Random) -> dict[str, Any]:
         policy = rng.choice((Policy(), Policy(400), Policy(700)))
-        return {"policy": policy, "eviction_policy": rng.choice(("", "lru")), "level": self.LEVEL}
+        return {"policy": policy, "eviction_policy": rng.choice(("", "lru"))}
 
     def _make_client(self, number: int, profile: Profile) -> Client:
         return consumers.Writer(self.cluster, number, f"{self.plan.seed}", profile.workload)
@@ -373,7 +365,7 @@ class QueueSchedule(ReshapeSchedule):
 class ReaderSchedule(QueueSchedule):
     """The same with marks and leases."""
 
-    LEVEL, LEDGER, WORKER = READERS_LEVEL, readers.ReadersLedger, readers.Reader
+    LEDGER, WORKER = readers.ReadersLedger, readers.Reader
 
     def _busy_workers(self) -> list[int]:
         """One of a table's two may wait for ever."""
@@ -427,7 +419,7 @@ class LeaseReshapeSchedule(LeaseSchedule, ReshapeSchedule):
     """The same while shards split, merge and move."""
 
     def _settings(self, rng: random.Random) -> dict[str, Any]:
-        return {"policy": Policy(), "level": REAL_TIME_LEVEL}
+        return {"policy": Policy()}
 
 
 class RoundSchedule(LeaseSchedule):

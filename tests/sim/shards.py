@@ -12,6 +12,7 @@ from holdfast.shardmap import Replica
 from holdfast.shardmap import Shard as MapEntry
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.results import OpResult
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.shard.shard import Shard
 from holdfast_raft.simulation import SimClock, SimDisk
 from holdfast_raft.state_machine import Builder, Image, StateMachine
@@ -148,7 +149,9 @@ class ShardCluster(Cluster):
         return Oracle(self)
 
     def make_machine(self, node: SimNode, group: int) -> StateMachine:
-        return SimShard(self, node, self.entries[group], self.policy)
+        shard = SimShard(self, node, self.entries[group], self.policy)
+        shard.want_level(LEVEL_MAX)
+        return shard
 
     def opened(self, node: SimNode, group: Group) -> None:
         assert node.driver is not None

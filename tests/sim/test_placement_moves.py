@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from holdfast_node.cache.policy import Eviction
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.placement.cluster import PLACEMENT_GROUP, Refusal
 from holdfast_node.placement.commands import AddNode, CancelPlan, JoinNode, SetNamespace
 from holdfast_node.placement.content import Answer
@@ -23,7 +24,7 @@ def four(joined: int = 1) -> Cores:
     """Three nodes with the placement group, and others that have joined."""
     cluster = planned_by_hand(nodes=3 + joined)
     for number in range(4, 4 + joined):
-        answer = cluster.ask(JoinNode(f"127.0.0.1:740{number}", 100 + number))
+        answer = cluster.ask(JoinNode(f"127.0.0.1:740{number}", 100 + number, program_level=LEVEL_MAX))
         assert isinstance(answer, Answer)
         news = cluster.conducting().core.controller.metadata()  # type: ignore[union-attr]
         cluster.nodes[number].core.update_metadata(news)

@@ -2,7 +2,7 @@
 
     enabled          present while access control is on
     user/NAME  role/NAME  token/ID  namespace/NAME      the messages of access.proto
-    revoked/KEY      holdfast.v1.Revocation, from feature level 4 on
+    revoked/KEY      holdfast.v1.Revocation
     restore          holdfast.v1.Restore: the namespaces that are closed to clients
     restored         the id of the last restore that has ended, and how
     recovered        holdfast_node.v1.RecoveryAttempt: the nodes that recoveries have given up

@@ -30,7 +30,6 @@ from holdfast_node.access.changes import Change
 from holdfast_node.access.table import ENABLED, RESTORE, RESTORED, AccessTable, Rows
 from holdfast_node.backup.refusals import check_covers, not_empty
 from holdfast_node.cache.policy import Consumer, Mirror
-from holdfast_node.feature_levels import MIRRORS_LEVEL
 from holdfast_node.node.access_sync import SPREAD_S
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import namespaces
@@ -129,7 +128,7 @@ class CatalogCalls:
         shards, table = context.routing.live_map(), context.authorizer.table
         catalog = pb.Catalog(
             cluster_id=context.cluster_id,
-            incarnation=context.incarnation if context.feature_level else 0,
+            incarnation=context.incarnation,
             feature_level=context.feature_level,
             namespaces=convert.known_namespaces(core.namespaces, shards),
             planning=convert.planning_message(core.placement.state.planning) if core.placement else None,
@@ -197,11 +196,9 @@ class CatalogCalls:
         return pb.BeginRestoreResponse(restore=restore)
 
     async def _stage(self, leading: Leading, request: pb.StageNamespaceRequest) -> pb.StageNamespaceResponse:
-        namespace = convert.requested_namespace(request.namespace, leading.state.level)
-        if leading.state.level >= MIRRORS_LEVEL:
-            mirror = Mirror.of(request.namespace.mirror).after_loss()
-            namespace = namespace._replace(mirror=mirror, home=request.namespace.home)
-        namespace = namespace._replace(
+        namespace = convert.requested_namespace(request.namespace)._replace(
+            mirror=Mirror.of(request.namespace.mirror).after_loss(),
+            home=request.namespace.home,
             consumers=tuple(map(Consumer.of, request.namespace.consumers)),
             device_rules=DeviceRules.of(request.namespace.device_rules),
         )

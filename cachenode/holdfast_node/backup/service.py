@@ -8,6 +8,7 @@ from typing import Any
 
 from holdfast._shared import system
 from holdfast._shared.any_node import call_any
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast._shared.retry import Policy
 from holdfast.errors import HoldfastError, Reason, error
@@ -20,7 +21,6 @@ from holdfast_node.backup.times import BackupTimes
 from holdfast_node.cache.encoding.commands import RestoredKeys, encode_restored
 from holdfast_node.cache.encoding.snapshot import Image
 from holdfast_node.cache.keyspace.record import counted_bytes
-from holdfast_node.feature_levels import ACCESS_LEVEL
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
 from holdfast_node.quotas.memory import CRITICAL_SHARE, HIGH_SHARE, PINNED_SHARE
@@ -209,7 +209,7 @@ class BackupService:
         # With an outdated budget the shard could evict the keys, and queued writes would not be counted.
         bound = shard.memory_bound
         has_policy = self._core.epoch >= request.epoch and shard.has_wanted_policy()
-        if not has_policy or state.level < ACCESS_LEVEL or shard.stats().queue_operations:
+        if not has_policy or state.level < LEVEL_MIN or shard.stats().queue_operations:
             raise error(Reason.BUSY, f"shard {entry.group} is not ready yet", retry_after_ms=50)
         if bound.is_paused:
             raise error(Reason.BUSY, f"shard {entry.group} waits for a snapshot", retry_after_ms=50)

@@ -10,7 +10,7 @@ grows here.
 Pages and the dicts of session records are shared with the source. The cost of a handover therefore depends on
 the number of pages, sessions and events, not on the number of keys.
 
-The keys from a backup (feature level 2) or a surviving replica all get one new revision, above any that a
+The keys from a backup or a surviving replica all get one new revision, above any that a
 client has seen, and the history starts after it. An old compare-and-set therefore fails, and an old watch
 point is COMPACTED.
 

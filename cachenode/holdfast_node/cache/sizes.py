@@ -8,7 +8,6 @@ from holdfast_node.cache.keyspace.dictionary import DICTIONARY_BYTES
 from holdfast_node.cache.keyspace.page import Page
 from holdfast_node.cache.keyspace.pages import Pages
 from holdfast_node.cache.sessions import Sessions
-from holdfast_node.feature_levels import PAGES_LEVEL
 
 _IMAGE_HEAD_BYTES = 4096
 _STEP_DISK_BYTES = 32
@@ -34,21 +33,7 @@ class Sizes:
 
     @property
     def memory_bytes(self) -> int:
-        """The memory that a node must have for the keys, the tombstones and the queues.
-
-        Until an upgrade is finalized, an earlier release must still be able to load them.
-        """
-        return self.packed_bytes if self._space.level >= PAGES_LEVEL else self.unpacked_bytes
-
-    @property
-    def queues_memory_bytes(self) -> int:
-        """The part of `memory_bytes` that the queues take."""
-        size_of = _packed_bytes if self._space.level >= PAGES_LEVEL else _unpacked_bytes
-        return sum(map(size_of, self._queue_parts()))
-
-    @property
-    def packed_bytes(self) -> int:
-        """The memory that the keys, tombstones and queues really take.
+        """The memory that the keys, the tombstones and the queues take.
 
         It includes eviction queues, because any replica may become the leader and keep them.
         """
@@ -60,8 +45,13 @@ class Sizes:
         return _packed_bytes(space.pages, queued_bytes) + others
 
     @property
+    def queues_memory_bytes(self) -> int:
+        """The part of `memory_bytes` that the queues take."""
+        return sum(map(_packed_bytes, self._queue_parts()))
+
+    @property
     def unpacked_bytes(self) -> int:
-        """The memory that the keys, tombstones and queues would take in release 0.5.0."""
+        """The memory that the keys, tombstones and queues would take if neither packed nor compressed."""
         space = self._space
         deadlines_bytes = space.pages.deadlines.count * limits.DEADLINE_MEMORY_BYTES
         return deadlines_bytes + sum(
@@ -88,8 +78,6 @@ class Sizes:
         the tags of a key take at most 24 bytes, and one more byte allows for the chunks.
         """
         as_records = pages.byte_count - pages.key_count * (limits.KEY_OVERHEAD_BYTES - 25)
-        if self._space.level < PAGES_LEVEL:
-            return as_records
         as_pages = pages.stored_bytes + pages.page_count * _PAGE_DISK_BYTES
         as_pages += pages.outside_count * _OUTSIDE_DISK_BYTES
         return max(as_records, as_pages + DICTIONARY_BYTES * bool(pages.compressed_count))
@@ -117,9 +105,6 @@ def _unpacked_bytes(pages: Pages) -> int:
 
 
 def _packed_bytes(pages: Pages, more_bytes: int = 0) -> int:
-    """Estimates the memory of these pages, capped at the figure for release 0.5.0.
-
-    Whatever fitted in that release therefore still fits.
-    """
+    """Estimates the memory of these pages, capped at what their keys would take unpacked."""
     more_bytes += pages.page_count * _PAGE_MEMORY_BYTES + pages.outside_count * _OUTSIDE_MEMORY_BYTES
     return min(pages.stored_bytes + more_bytes, _unpacked_bytes(pages))

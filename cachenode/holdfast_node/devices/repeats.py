@@ -16,7 +16,6 @@ from holdfast.v1.cache_pb2 import Operation
 
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call, StatusError
-from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Done
 from holdfast_node.requests.request import RequestSpec
 from holdfast_node.rpc import errors
@@ -51,7 +50,7 @@ def lacking_field(request: Any) -> str:
     return "" if is_harmless or request.request_id else "request_id"
 
 
-def spec_of(request: Any, call: Call, context: NodeContext) -> RequestSpec:
+def spec_of(request: Any, call: Call) -> RequestSpec:
     """Returns the operation for a unary write, under the call's idempotency key if it has one.
 
     A Sync uses the key as its request id, because a fleet would exceed the rate at which shards record keys.
@@ -65,7 +64,7 @@ def spec_of(request: Any, call: Call, context: NodeContext) -> RequestSpec:
         request.waited_ms = max(request.waited_ms, 1)
     if not isinstance(request, pb.DevicesSyncRequest):
         spec = RequestSpec(request.namespace, operation_of(request))
-        return with_idempotency_key(spec, call, context, request.device.encode())
+        return with_idempotency_key(spec, call, request.device.encode())
     if not request.request_id:
         request.request_id = hashlib.blake2s(key.encode(), digest_size=8).hexdigest()
         request.waited_ms = ASSUMED_WAIT_MS if call.is_repeated else request.waited_ms

@@ -210,7 +210,7 @@ class DevicesService:
         if self._check(call.caller, method, request) or method == "Sync":
             queue = self._queue(request.namespace, "devices")
         elif method in methods.WRITES:
-            self._write(method, repeats.spec_of(request, call, self._context), call, done)
+            self._write(method, repeats.spec_of(request, call), call, done)
             return
         else:
             queue = self._queue(request.namespace, "searches" if method in methods.SEARCHES else "operators")

@@ -42,7 +42,6 @@ from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.state import State
 from holdfast_node.eviction.evictor import Choice, Evictor, Sampler
 from holdfast_node.eviction.policies import POLICIES
-from holdfast_node.feature_levels import EVICTION_LEVEL, MISSES_LEVEL
 from holdfast_node.raft_group import RaftGroup
 
 logger = logging.getLogger(__name__)
@@ -59,8 +58,7 @@ ADOPT_PAUSE_MIN, ADOPT_PAUSE_MAX = 0.001, 0.1
 # How often to check whether an evictor that knows all keys is still needed.
 REVIEW_EVERY = 0.1
 _NEVER = float("inf")
-# Samples sent between nodes need no stamp, so that field holds their kind. Leaders below level 5 know only
-# hits.
+# Samples sent between nodes need no stamp, so that field holds their kind.
 _HITS, _MISSES = 0, 1
 # The kinds of proposals that the driver makes.
 EVICT, _TOUCH = "evict", "touch"
@@ -217,7 +215,7 @@ class EvictionDriver:
 
     def _has_own_policy(self) -> bool:
         name = self._shard.eviction_policy
-        return name in POLICIES and name != self._failed_policy and self._shard.state.level >= EVICTION_LEVEL
+        return name in POLICIES and name != self._failed_policy
 
     def needs_evictor(self) -> bool:
         """Returns whether the shard has an evictor, or is full enough for `keep_evictor` to start one."""
@@ -307,8 +305,7 @@ class EvictionDriver:
             self._guarded(evictor, evictor.policy.read, hits)
         else:
             self._hits_sent_at = now
-            if state.level >= MISSES_LEVEL:
-                self._send_to_leader(misses, _MISSES)
+            self._send_to_leader(misses, _MISSES)
             self._send_to_leader(hits, _HITS)
 
     # ---- a follower ------------------------------------------------------------

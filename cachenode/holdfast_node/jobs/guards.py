@@ -31,7 +31,6 @@ from holdfast.keys import DEFAULT_NAMESPACE, NAMESPACE, KeyRange
 from holdfast.v1 import backup_pb2, cache_pb2, mirrors_pb2
 from holdfast.v1 import placement_pb2 as pb
 
-from holdfast_node.feature_levels import JOBS_LEVEL
 from holdfast_node.jobs.listing import entries_of, read_jobs
 from holdfast_node.limits import TXN_OPERATIONS_MAX
 from holdfast_node.node.node import NodeCore
@@ -79,7 +78,7 @@ class JobGuards:
         name, removed = request.namespace.name, 0
         if name == JOBS_NAMESPACE:
             await self._context.formed()
-            request = _jobs_namespace_request(request, self._context.feature_level)
+            request = _jobs_namespace_request(request)
         elif NAMESPACE.match(name) and not call.is_forwarded:
             trial = deepcopy(request)
             trial.dry_run = True
@@ -278,14 +277,11 @@ def _unreadable(risk: str, exc: HoldfastError) -> HoldfastError:
     return error(Reason.CONDITION_FAILED, message, field="jobs")
 
 
-def _jobs_namespace_request(request: pb.CreateNamespaceRequest, level: int) -> pb.CreateNamespaceRequest:
+def _jobs_namespace_request(request: pb.CreateNamespaceRequest) -> pb.CreateNamespaceRequest:
     """Builds the request that creates the jobs namespace.
 
     The settings are fixed, because the administrator of any namespace may create it.
     """
-    if level < JOBS_LEVEL:  # an older node would let anybody write a job
-        why = f"jobs need feature level {JOBS_LEVEL}, not {level}: see `holdfast cluster upgrade`"
-        raise error(Reason.CONDITION_FAILED, why)
     settings = pb.Namespace(
         name=JOBS_NAMESPACE, budget_bytes=BUDGET_BYTES, eviction=pb.Namespace.EVICTION_NOEVICT, unit_parts=1
     )

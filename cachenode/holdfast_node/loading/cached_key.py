@@ -8,7 +8,6 @@ from holdfast.errors import ConditionFailedError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.types_pb2 import LEVEL_LINEARIZABLE
 
-from holdfast_node.feature_levels import BOUNDED_LOADS_LEVEL, QUEUES_LEVEL
 from holdfast_node.loading.tickets import Ticket
 from holdfast_node.requests.call import Call, Step
 from holdfast_node.requests.context import NodeContext
@@ -48,9 +47,8 @@ class CachedKey:
         return any(name == self.namespace and self.key.startswith(prefix) for name, prefix in stored)
 
     def ticket_for(self, marker: Success, *, is_claimed: bool = False) -> str:
-        has_time = is_claimed and self._context.feature_level >= BOUNDED_LOADS_LEVEL
         origin = marker.origin
-        claimed_ms = origin.stamp_ms if has_time else 0
+        claimed_ms = origin.stamp_ms if is_claimed else 0
         ticket = Ticket(self._context.incarnation, origin.group, marker.raw.revision, claimed_ms)
         return ticket.encode(self.namespace, self.key)
 
@@ -59,8 +57,7 @@ class CachedKey:
 
     async def replace(self, revision: int, value: bytes, ttl_ms: int) -> Success | None:
         """Writes a value that write-behind ignores. Returns None if the key has another revision."""
-        has_queues = self._context.feature_level >= QUEUES_LEVEL
-        put = pb.Put(value=value, ttl_ms=ttl_ms, if_revision=revision, cached=has_queues)
+        put = pb.Put(value=value, ttl_ms=ttl_ms, if_revision=revision, cached=True)
         return await self._write(pb.Operation(key=self.key, put=put))
 
     async def delete(self, revision: int) -> None:

@@ -24,7 +24,6 @@ from holdfast.v1.changes_pb2 import ChangesWaitRequest
 
 from holdfast_node import limits
 from holdfast_node.cache.op import PUT, Op
-from holdfast_node.feature_levels import BOUNDED_LOADS_LEVEL
 from holdfast_node.loading.cached_key import CachedKey
 from holdfast_node.loading.claims import Claims
 from holdfast_node.loading.tickets import Ticket
@@ -120,7 +119,7 @@ class LoadingService:
         """Returns the marker for a caller that is about to load, and its TTL."""
         if not request.without_claim:
             return values.LOADING, values.CLAIM_MS
-        if request.ticket_ms and self._context.feature_level >= BOUNDED_LOADS_LEVEL:
+        if request.ticket_ms:
             return values.UNCLAIMED, min(max(request.ticket_ms, limits.TTL_MS_MIN), values.PLACEHOLDER_MS)
         return values.LOADING, values.PLACEHOLDER_MS
 
@@ -194,19 +193,15 @@ class LoadingService:
         if request.renew:
             return await self._renew(key, ticket, current)
         if value is None:
-            if self._is_guest(ticket) and values.is_loading(current.raw.value, current.raw.ttl_ms):
+            is_guest = not ticket.claimed_ms  # It shares the marker of another caller.
+            if is_guest and values.is_loading(current.raw.value, current.raw.ttl_ms):
                 return pb.FillResponse(reason="you have given up, and another caller is still loading")
             return await self._give_up(key, ticket, "you have given up")
         return await self._store(key, ticket, value, ttl_ms)
 
-    def _is_guest(self, ticket: Ticket) -> bool:
-        """Returns whether the ticket is known to share the marker of another caller."""
-        return not ticket.claimed_ms and self._context.feature_level >= BOUNDED_LOADS_LEVEL
-
     async def _renew(self, key: CachedKey, ticket: Ticket, current: Success) -> pb.FillResponse:
         has_time_left = current.origin.stamp_ms < ticket.claimed_ms + values.HOLD_MS
-        may_hold = has_time_left or self._context.feature_level < BOUNDED_LOADS_LEVEL
-        ttl_ms = values.CLAIM_MS if may_hold else values.OPEN_MS
+        ttl_ms = values.CLAIM_MS if has_time_left else values.OPEN_MS
         # A longer TTL stays, so a marker that another loader keeps open does not become a claim again.
         is_due = current.raw.ttl_ms < ttl_ms - RENEWAL_GAP_MS
         is_renewed = not is_due or await key.renew(ticket.revision, ttl_ms)

@@ -23,7 +23,6 @@ from holdfast.v1 import cache_pb2
 from holdfast.v1 import mirrors_pb2 as pb
 
 from holdfast_node.cache.policy import NO_MIRROR, Mirror, Role
-from holdfast_node.feature_levels import MIRRORS_LEVEL
 from holdfast_node.mirror.steps import Steps
 from holdfast_node.placement import namespaces
 from holdfast_node.placement.cluster import Namespace
@@ -77,9 +76,6 @@ class RoleCalls:
 
     async def _at_leader(self, act: LeaderAction, request: Any, call: Call) -> Any:
         await self._context.formed()
-        if self._context.feature_level < MIRRORS_LEVEL:
-            message = f"mirrors need feature level {MIRRORS_LEVEL}: see `holdfast cluster upgrade`"
-            raise error(Reason.CONDITION_FAILED, message)
         return await self._leader.at_leader(act, request, call)
 
     def _steps(self, leading: Leading, space: Namespace) -> Steps:

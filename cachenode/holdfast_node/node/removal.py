@@ -29,7 +29,7 @@ def _was_member(hello: Hello, own: ClusterMetadata, directory: DataDirectory) ->
     """Returns whether the sender was certainly in an earlier member list of this cluster."""
     if met := directory.incarnation_of(hello.node):
         return met == hello.incarnation
-    # All clusters that began at level 0 share the first incarnation, so it identifies none.
+    # All clusters that began without an incarnation share the first one, so it identifies none.
     is_same_cluster = hello.cluster_incarnation == own.incarnation > FIRST_INCARNATION
     # A node that joined later may only be unknown here, if this directory is an outdated copy.
     has_joined_earlier = hello.node < directory.identity.node

@@ -2,7 +2,7 @@
 
 Conditions on the replicated state are checked again when the plan starts (`plans.shape_refusal`). Conditions
 on reports (a node is down or full, a shard has no majority) are checked only here, because reports are not
-replicated. The host rule is also checked only here, because older releases lack it. policies/planner.py makes
+replicated. The host rule is also checked only here, so that old logs replay alike. policies/planner.py makes
 the automatic proposals.
 """
 

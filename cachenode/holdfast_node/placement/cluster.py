@@ -62,7 +62,7 @@ class Node(NamedTuple):
         expected: Whether the node was registered with AddNode but has not joined yet.
         gone: Whether the node's data directory is lost, because another incarnation serves at its address.
             This is permanent.
-        peer_port: The port to which other nodes connect, or 0 for the default. Needs feature level 1.
+        peer_port: The port to which other nodes connect, or 0 for the default.
     """
 
     id: int
@@ -117,12 +117,12 @@ class Namespace(NamedTuple):
             fields are unknown.
         unit_parts, unit_separator, hashed: Determine which keys always share a shard (holdfast/units.py).
             They are fixed at creation.
-        limits: The limits across all shards and nodes. Needs feature level 4.
-        eviction_policy: A name from eviction/policies.py, which needs feature level 4, or '' for CLOCK.
-        leases: Whether leaders may serve linearizable reads under a lease. Needs feature level 5.
-        uncompressed: If set, nodes train no dictionary on the values. Needs feature level 7.
-        device_rules: Needs feature level 8. devices/rules.py keeps them.
-        indexed_paths: The fields of devices that are indexed besides their labels. Needs feature level 8.
+        limits: The limits across all shards and nodes.
+        eviction_policy: A name from eviction/policies.py, or '' for CLOCK.
+        leases: Whether leaders may serve linearizable reads under a lease.
+        uncompressed: If set, nodes train no dictionary on the values.
+        device_rules: The rules for devices, which devices/rules.py keeps.
+        indexed_paths: The fields of devices that are indexed besides their labels.
     """
 
     name: str

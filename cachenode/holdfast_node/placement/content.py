@@ -69,7 +69,7 @@ class Content:
     Attributes:
         epoch: The epoch of the map, or 0 if there is no map yet.
         level: The active feature level.
-        incarnation: The cluster's incarnation, which is 0 at level 0.
+        incarnation: The cluster's incarnation, or 0 until it has one.
         access: The users, roles and tokens. This table has its own version, and does not change the epoch.
         next_node, next_group, next_plan: The next ids to assign. Ids are never reused.
         nodes, namespaces, shards: The nodes by id, the namespaces by name, and the shards by group.
@@ -172,7 +172,7 @@ class Content:
     def host_rule(self) -> HostRule:
         """Returns the rule that limits a group's replicas per host, for use in proposals.
 
-        Applying a command never consults the rule, because older releases lack it.
+        Applying a command never consults the rule, because old logs must replay as they were applied.
         """
         staying = (node.id for node in self.members().values() if not node.draining)
         return HostRule({node.id: node.address for node in self.nodes.values()}, staying)

@@ -336,8 +336,8 @@ class ClusterMetadata(NamedTuple):
         namespaces: The namespaces, with the policies of their shards.
         placement_group: The id of the placement group, or 0 if it is unknown.
         level: The active feature level.
-        incarnation: The cluster's incarnation, which is 0 at level 0.
-        splits_by_size: Whether the planner splits large shards. Always False below feature level 7.
+        incarnation: The cluster's incarnation, or 0 until it has one.
+        splits_by_size: Whether the planner splits large shards.
     """
 
     map: ShardMap

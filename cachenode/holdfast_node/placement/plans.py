@@ -102,7 +102,7 @@ def shape_refusal(content: Content, shape: Shape, now_ms: int) -> Refusal | None
 def why_cordons_forbid(content: Content, shape: Shape, now_ms: int) -> str:
     """Returns why a move would make a group depend on cordoned nodes, or an empty string.
 
-    Only those who propose a plan check this. Applying a command must not, because older releases do not.
+    Only those who propose a plan check this. Applying a command must not, so that old logs replay alike.
     """
     if shape.kind is not Kind.MOVE:
         return ""

@@ -71,11 +71,8 @@ class DiskKeeper:
         state = self._state_of(group)
         return state is not None and state.sealed is not None
 
-    def receive(self, node: int, report: DiskReport | None) -> None:
-        """Records a node's latest report, which is None if its release sends no disk reports."""
-        if report is None:
-            self._heard.pop(node, None)
-            return
+    def receive(self, node: int, report: DiskReport) -> None:
+        """Records a node's latest report."""
         self._heard[node] = report
         stored = self._stored.get(node, 0)
         if abs(report.keys_bytes_max - stored) > TOLERANCE * stored:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from holdfast_node.feature_levels import PAGES_LEVEL
 from holdfast_node.placement.node_messages import ReplicaMemory
 from holdfast_node.quotas.memory import Footprint
 from holdfast_node.shard.shard import Shard
@@ -18,17 +17,17 @@ class ShardFootprints(NamedTuple):
         members: The nodes that hold the shard.
         memory, disk: The footprint of the keys, followed by that of the queues if they count separately.
             Queues are never evicted.
-        replica: How well this replica is packed, or None below feature level 7, where all replicas count the
-            same.
-        unpacked_kept_bytes: The memory that the non-evictable data would take in release 0.5.0.
+        replica: How well this replica is packed.
+        unpacked_kept_bytes: The memory that the non-evictable data would take if neither packed nor
+            compressed.
     """
 
     members: Sequence[int]
     memory: list[Footprint]
     disk: list[Footprint]
     history_bytes: int
-    replica: ReplicaMemory | None = None
-    unpacked_kept_bytes: int = 0
+    replica: ReplicaMemory
+    unpacked_kept_bytes: int
 
     @property
     def keys_memory_bytes(self) -> int:
@@ -52,12 +51,8 @@ def footprints_of(shard: Shard) -> ShardFootprints:
         memory.append(Footprint(queues_memory_bytes, False))
     if queues_disk_bytes:
         disk.append(Footprint(queues_disk_bytes, False))
-    replica = None
-    if state.level >= PAGES_LEVEL:
-        position, is_compressed = (
-            (shard.entry.group, shard.group.applied_index),
-            state.pages.compressed_count > 0,
-        )
-        replica = ReplicaMemory(*position, state.byte_count, memory[0].size_bytes, is_compressed)
+    position = shard.entry.group, shard.group.applied_index
+    is_compressed = state.pages.compressed_count > 0
+    replica = ReplicaMemory(*position, state.byte_count, memory[0].size_bytes, is_compressed)
     unpacked_bytes = queues_memory_bytes if evicts else sizes.unpacked_bytes
     return ShardFootprints(shard.group.members, memory, disk, sizes.history_bytes, replica, unpacked_bytes)

@@ -1,13 +1,10 @@
-"""Measures the memory of a real node for memory_keeper.py, and knows which peers read its reports."""
+"""Measures the memory of a real node for memory_keeper.py."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from holdfast_raft.transport.tcp import TcpTransport
-
 from holdfast_node.config import Config
-from holdfast_node.feature_levels import MEMORY_REPORTS_LEVEL
 from holdfast_node.monitoring import memory
 from holdfast_node.node.addresses import AddressBook
 
@@ -15,12 +12,11 @@ from holdfast_node.node.addresses import AddressBook
 class MemoryGauges:
     """The measurements that a `MemoryKeeper` needs from its process."""
 
-    def __init__(self, config: Config, root: Path, addresses: AddressBook, transport: TcpTransport) -> None:
+    def __init__(self, config: Config, root: Path, addresses: AddressBook) -> None:
         """Creates the gauges. `root` is the folder that contains `proc` and `sys`."""
         self._config = config
         self._root = root
         self._addresses = addresses
-        self._transport = transport
 
     def measure(self, least_bytes: int) -> memory.MemoryUsage | None:
         """Returns this process's memory use and limit, sharing free memory among the host's nodes."""
@@ -32,8 +28,3 @@ class MemoryGauges:
 
     def resident_bytes(self) -> int:
         return memory.resident_bytes(self._root)
-
-    def is_read_by(self, node: int) -> bool:
-        """Returns whether the node's release understands memory reports."""
-        hello = self._transport.last_hello(node)
-        return hello is not None and hello.program_level >= MEMORY_REPORTS_LEVEL

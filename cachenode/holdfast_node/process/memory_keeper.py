@@ -83,7 +83,6 @@ class MemoryKeeper:
         core: NodeCore,
         store: HintsByNode,
         measure: Callable[[int], memory.MemoryUsage | None],
-        understands: Callable[[int], bool],
         fit_buffers: Callable[[int], None],
         disk: DiskKeeper,
         resident_bytes: Callable[[], int],
@@ -96,7 +95,6 @@ class MemoryKeeper:
             store: Stores the limits of other nodes.
             measure: Returns this process's memory use and limit, or None if unknown. Its argument is the
                 floor below which other processes cannot push the limit.
-            understands: Returns whether a node's release understands memory reports.
             fit_buffers: Limits requests, responses and watches, given the free memory.
             disk: Divides the disk space.
             resident_bytes: Returns this process's memory use, more quickly than `measure`.
@@ -107,7 +105,6 @@ class MemoryKeeper:
         self._driver = core.driver
         self._store = store
         self._measure = measure
-        self._understands = understands
         self._fit_buffers = fit_buffers
         self._disk = disk
         self._resident_bytes = resident_bytes
@@ -356,14 +353,15 @@ class MemoryKeeper:
         elif agent.memory.is_full and not report.is_full:
             log.info("node.memory_free: the node has room for more keys again")
         agent.memory = report
-        for node in filter(self._understands, peers):
+        for node in peers:
             self._core.send(node, report)
 
     # ---- other nodes -----------------------------------------------------------------------------------
 
     def _receive(self, node: int, report: MemoryReport) -> None:
         self._heard[node] = self._driver.clock.monotonic(), report
-        self._disk.receive(node, report.disk)
+        if report.disk is not None:
+            self._disk.receive(node, report.disk)
         stored = self._stored.get(node, 0)
         if abs(report.limit_bytes - stored) > STORED_TOLERANCE * stored:
             self._stored[node] = report.limit_bytes
@@ -399,4 +397,4 @@ def _memory_of(shards: Sequence[ShardFootprints]) -> list[Footprint]:
 
 
 def _replicas_of(shards: Sequence[ShardFootprints]) -> tuple[ReplicaMemory, ...]:
-    return tuple(sorted(shard.replica for shard in shards if shard.replica))
+    return tuple(sorted(shard.replica for shard in shards))

@@ -484,12 +484,11 @@ class NodeParts:
         self._driver.wake_soon()
 
     def _make_keeper(self) -> MemoryKeeper:
-        gauges = MemoryGauges(self.config, self._machine.root, self._core.addresses, self._transport)
+        gauges = MemoryGauges(self.config, self._machine.root, self._core.addresses)
         return MemoryKeeper(
             self._core,
             self._directory.hints,
             gauges.measure,
-            gauges.is_read_by,
             partial(fit_buffers, self._context, self._server, self._budget),
             DiskKeeper(self._core, self._directory.hints, self._wal.options),
             gauges.resident_bytes,

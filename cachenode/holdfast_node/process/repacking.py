@@ -7,7 +7,7 @@ the smaller the changes and savings that count.
 Invariants:
 - A shard that has grown is examined at once. Other changes wait for a quiet moment or for their turn, so that
   overwrites cost only a small share of the CPU.
-- A dictionary is used only in the namespace on whose values it was trained, and only from feature level 7.
+- A dictionary is used only in the namespace on whose values it was trained.
 - A shard that was repacked gets a snapshot. Otherwise a restart would load its old pages.
 """
 
@@ -21,7 +21,6 @@ from weakref import WeakKeyDictionary, WeakSet
 from holdfast._shared import system
 
 from holdfast_node.cache.keyspace.dictionary import Dictionary
-from holdfast_node.feature_levels import PAGES_LEVEL
 from holdfast_node.limits import KEPT_SHARE, MIB
 from holdfast_node.node.node import NodeCore
 from holdfast_node.process.repack_trial import Trial
@@ -99,7 +98,7 @@ class Repacking:
 
     def _may_pack(self, shard: Shard) -> bool:
         is_known = shard.entry.namespace in self._core.namespaces
-        return is_known and shard.state.level >= PAGES_LEVEL and self._serves(shard)
+        return is_known and self._serves(shard)
 
     def _is_uncompressed(self, shard: Shard) -> bool:
         space = self._core.namespaces.get(shard.entry.namespace)

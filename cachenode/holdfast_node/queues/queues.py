@@ -19,7 +19,6 @@ from holdfast.v1.types_pb2 import LEVEL_ANY
 
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.cache.queues.consuming import NEEDS_LEASE
-from holdfast_node.feature_levels import QUEUES_LEVEL, READERS_LEVEL
 from holdfast_node.node.node import NodeCore
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
@@ -76,7 +75,6 @@ class Queues:
             raise error(Reason.LAGGING, message)
         if space is None and not number:
             raise self._context.routing.unknown_namespace(namespace)
-        self.check_level()
         names = ", ".join(each.name for each in present) or "none"
         message = f"namespace {namespace} has no consumer {name[:80]!r}; it has: {names}"
         if number:
@@ -85,15 +83,6 @@ class Queues:
                 " or the namespace was replaced: changes may be missing"
             )
         raise error(Reason.UNKNOWN_CONSUMER, message, field="consumer")
-
-    def check_level(self) -> None:
-        if (level := self._context.feature_level) < QUEUES_LEVEL:
-            raise _too_early(level)
-
-    @property
-    def has_readers(self) -> bool:
-        """Whether all nodes know the fields of feature level 5 in a Take and a Confirm."""
-        return self._context.feature_level >= READERS_LEVEL
 
     # ---- pages ----
 
@@ -200,20 +189,16 @@ class Queues:
                 if each.name == request.drop_consumer:
                     await self._check_confirmed(request.name, Consumer.of(each), call)
         response = await set_namespace(request, call)
-        if request.HasField("set_consumer"):
-            matching = [
-                each for each in response.namespace.consumers if each.name == request.set_consumer.name
-            ]
-            if not matching:  # a leader with an older program ignores the field
-                raise _too_early(self._context.feature_level)
-            if not request.dry_run:
-                await self._reach_all_shards(request.name, Consumer.of(matching[0]), call)
+        if request.HasField("set_consumer") and not request.dry_run:
+            consumers = {each.name: each for each in response.namespace.consumers}
+            consumer = Consumer.of(consumers[request.set_consumer.name])
+            await self._reach_all_shards(request.name, consumer, call)
         return response
 
     async def _check_confirmed(self, namespace: str, consumer: Consumer, call: Call) -> None:
         await self.consumer(namespace, call, number=consumer.id)
         for is_refused in (False, True):
-            take = pb.Take(consumer=consumer.id, limit=1, refused=is_refused, peek=self.has_readers)
+            take = pb.Take(consumer=consumer.id, limit=1, refused=is_refused, peek=True)
             async with aclosing(self.pages(namespace, take, call)) as pages:
                 async for page, *_ in pages:
                     if page.changes:
@@ -248,8 +233,3 @@ def abandon(tasks: list[asyncio.Task[Any]]) -> None:
     for task in tasks:
         if not task.cancel() and not task.cancelled():
             task.exception()
-
-
-def _too_early(level: int) -> HoldfastError:
-    message = f"consumers need feature level {QUEUES_LEVEL}, and the cluster has {level}"
-    return error(Reason.CONDITION_FAILED, f"{message}: see `holdfast cluster upgrade`")

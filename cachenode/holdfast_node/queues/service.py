@@ -78,8 +78,6 @@ class ChangesService:
             self._authorize("Take", namespace, call, request.consumer)
             request.ClearField("receipt")
             request.ClearField("refusals")
-        if request.release and not self._queues.has_readers:
-            return pb.ChangesTakeResponse(confirmed=confirmed)
         take = self._operation(request, consumer, span)
         allowed_s = call.deadline - call.began
         wait_s = (
@@ -110,11 +108,11 @@ class ChangesService:
             limit=request.limit,
             page_bytes=request.page_bytes,
             refused=request.refused,
+            reader=request.reader,
+            peek=request.peek,
         )
-        if self._queues.has_readers:
-            take.reader, take.peek = request.reader, request.peek
-            if request.reader and not request.release:
-                take.lease_ms = request.lease_ms or LEASE_MS_DEFAULT
+        if request.reader and not request.release:
+            take.lease_ms = request.lease_ms or LEASE_MS_DEFAULT
         return take
 
     async def _first_page(
@@ -170,7 +168,7 @@ class ChangesService:
             receipt.confirm.lease_ms = receipt.lease_ms
         if request.discard and not receipt.confirm.refused:
             raise messages.invalid("discard", "is only for a page of refused changes")
-        receipt.confirm.discard = request.discard and self._queues.has_readers
+        receipt.confirm.discard = request.discard
         return pb.ChangesConfirmResponse(confirmed=await self._confirm_page(receipt, request.refusals, call))
 
     async def _receipt(self, method: str, namespace: str, data: bytes, call: Call) -> Receipt:
@@ -233,7 +231,6 @@ class ChangesService:
                 fields = {"act": "Changes/Wait", "namespace": namespace, "keys": [request.key[:1024]]}
                 raise call.caller.denied(f"read or write this key of namespace {namespace}", fields)
         place = self._place(namespace, "key", request.key)
-        self._queues.check_level()
         await self._waits.stored(request, place, call)
         return pb.ChangesWaitResponse()
 

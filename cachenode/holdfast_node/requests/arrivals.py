@@ -78,7 +78,7 @@ class Arrivals:
             kind = request.is_write, returns_values(op), spec.is_item, op.feature and op.consumer
         cohort_key = (
             spec.namespace, spec.session, spec.token, kind, deadline_class, call.caller.batch_key,
-            call.is_admitted, call.is_forwarded,
+            call.is_admitted,
         )  # fmt: skip
         if (cohort := self._cohorts.get(cohort_key)) is None:
             cohort = self._cohorts[cohort_key] = Cohort(cohort_key, self._expire_overdue)
@@ -130,7 +130,7 @@ class Arrivals:
             return
         cohort.tenant = tenant
         self._set_timer(cohort)
-        if tenant.queue.is_needed and not (call.is_forwarded and call.caller.is_node):
+        if tenant.queue.is_needed:
             self._enqueue(tenant.queue, requests)
         else:
             self._start(requests)

@@ -16,7 +16,7 @@ EVENT_BYTES: Final = 48
 Seen = frozenset[TokenEntry | None]
 """The states of the replicas that have reported on some keys.
 
-None stands for a replica of release 0.4.0, which does not name its state.
+None stands for a replica that has not named its state.
 """
 NOTHING_SEEN: Final[Seen] = frozenset()
 

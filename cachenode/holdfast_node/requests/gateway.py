@@ -39,7 +39,6 @@ from holdfast_node.cache.encoding.operations import restamped
 from holdfast_node.cache.op import INT64_MAX, Op
 from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.sessions import IDEMPOTENT
-from holdfast_node.feature_levels import QUEUES_LEVEL
 from holdfast_node.requests import identities, messages, responses
 from holdfast_node.requests.answers import Answers
 from holdfast_node.requests.arrivals import Arrivals
@@ -510,7 +509,7 @@ class Gateway:
         shard = self._context.routing.group(request.entry.group)
         has_hint = self._choice.learn_from_failure(request, batch.address, failure)
         # A shard adopts the cluster's level with its first entries, when it is new and after an upgrade.
-        is_early = failure.field == retry.EARLY and self._context.feature_level >= QUEUES_LEVEL
+        is_early = failure.field == retry.EARLY
         decision = attempts.failed(
             failure,
             now=self._context.now(),
@@ -519,9 +518,7 @@ class Gateway:
             has_untried=has_hint or bool(self._choice.untried(request, shard)),
             is_changing=is_early or bool(failure.shards) or (shard is not None and shard.moved is not None),
         )
-        # A node of release 0.1.0 has forwarded the call. It follows redirects itself, but waits for nothing.
-        is_reshape = failure.shards or (failure.reason is Reason.NOT_LEADER and not failure.leader)
-        if isinstance(decision, retry.GiveUp) or (request.call.is_forwarded and not (shard and is_reshape)):
+        if isinstance(decision, retry.GiveUp):
             self._give_up(request)
         elif decision.after_ms:
             self._loop.call_later(decision.after_ms / 1000, self._retry, request)

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Iterable
 from typing import Any, NamedTuple
 
-from holdfast.errors import HoldfastError, MethodNotSupportedError
+from holdfast.errors import HoldfastError
 
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests.caller import Caller
@@ -30,10 +30,8 @@ class NodeReply(NamedTuple):
     problem: HoldfastError | None = None
     at: float = 0.0
 
-    def why_missing(self, what: str) -> str:
-        """Returns why the node gave no response. `what` names what was requested, such as "this list"."""
-        if isinstance(self.problem, MethodNotSupportedError):
-            return f"it runs a release without {what}"
+    def why_missing(self) -> str:
+        """Returns why the node gave no response."""
         return "it is down" if self.problem is None else self.problem.message
 
 

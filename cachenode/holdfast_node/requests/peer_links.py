@@ -1,7 +1,6 @@
 """Carries the gateway's batches to other nodes, as frames of Cache.Stream. There is one link to each node.
 
-A frame names its session and a tag, so the writes of all callers share the link. A node of an earlier release
-knows neither field. For each request id's session it gets a further link, which carries one frame at a time.
+A frame names its session and a tag, so the writes of all callers share the link.
 
 Invariant: every operation of a frame is passed to one method of its `Sender` once, unless it has ended
 before its frame was sent. replica_choice.py chooses the nodes, and gateway.py retries.
@@ -58,7 +57,7 @@ class PeerLinks:
         self.dialer = DirectDialer(channels)
         self.clocks = GroupClocks(wall_ms - 1000 * now())
         """The groups' clocks, learned from answers; counted in this node's monotonic ms."""
-        self._links: dict[tuple[str, bytes], PeerLink] = {}
+        self._links: dict[str, PeerLink] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._failed_at: dict[str, float] = {}  # by address, until the node answers again
         self._given_up: dict[str, PeerLiveness] = {}  # by address, until the next link
@@ -66,17 +65,16 @@ class PeerLinks:
         self.contacted: set[str] = set()  # the addresses that have sent something since `pop_contact`
         self.on_welcome: Callable[[int], None] = lambda _node: None
 
-    def send(self, batch: RequestBatch, session: bytes = b"") -> None:
-        """Sends a batch to its address, over the link for `session` or else for the node's own session."""
-        key = batch.address, session or self.session
-        link = self._links.get(key)
+    def send(self, batch: RequestBatch) -> None:
+        """Sends a batch to its address."""
+        link = self._links.get(batch.address)
         if link is None and self._is_closed:
             batch.sender.on_lost(batch, "this node is shutting down")
         else:
-            (link or self._open(*key)).push(batch)
+            (link or self._open(batch.address)).push(batch)
 
-    def _open(self, address: str, session: bytes) -> PeerLink:
-        link = self._links[address, session] = PeerLink(self, address, session)
+    def _open(self, address: str) -> PeerLink:
+        link = self._links[address] = PeerLink(self, address)
         link.liveness.slack = SLACK_MAX if address in self._failed_at else 1.0
         if given_up := self._given_up.pop(address, None):
             link.liveness.continue_after(given_up)
@@ -87,7 +85,7 @@ class PeerLinks:
     def probe(self, address: str) -> None:
         """Asks a node for a sign of life, which `pop_contact` then reports."""
         if not self._is_closed:
-            (self._links.get((address, self.session)) or self._open(address, self.session)).probe()
+            (self._links.get(address) or self._open(address)).probe()
 
     def pop_contact(self, address: str) -> bool:
         """Returns whether the node at this address has sent something since the last call."""
@@ -114,8 +112,8 @@ class PeerLinks:
         """Stops using a link. The next frame for its node opens a new one."""
         if link.is_unreachable and link.was_welcomed:
             self._given_up[link.address] = link.liveness
-        if self._links.get((link.address, link.session)) is link:
-            del self._links[link.address, link.session]
+        if self._links.get(link.address) is link:
+            del self._links[link.address]
 
     async def close(self) -> None:
         """Ends all links."""
@@ -128,30 +126,23 @@ class PeerLinks:
 class PeerLink(Link):
     """The link to one node. Frames are sent as soon as the node's window has capacity."""
 
-    def __init__(self, owner: PeerLinks, address: str, session: bytes) -> None:
-        hello = wire.hello(session, "a node")
+    def __init__(self, owner: PeerLinks, address: str) -> None:
+        hello = wire.hello(owner.session, "a node")
         super().__init__(address, owner.channels.open_stream, hello, owner.dialer, BACKLOG_S)
-        self.session = session
         self._owner = owner
-        self._takes_tags = True  # until the welcome says otherwise
         self._takes_traces = False
-        # How far the other node's clock is ahead, or None if it runs an earlier release.
-        self._clock_ahead_ms: float | None = None
+        self._clock_ahead_ms = 0.0  # how far the other node's clock is ahead, known from its welcome on
         self._waiting: deque[RequestBatch] = deque()
         self._sent: dict[int, RequestBatch] = {}  # by tag
         self._tags = itertools.count(1)
 
     def push(self, batch: RequestBatch) -> None:
         """Queues a batch to be sent to the other node as one frame."""
-        if batch.session != self.session and not self._takes_tags:
-            self._owner.send(batch, batch.session)
-        else:
-            self._waiting.append(batch)
-            self._wake_up()
+        self._waiting.append(batch)
+        self._wake_up()
 
     def _has_frame(self) -> bool:
-        # Without tags, two calls with one request ID cannot be told apart. One slot stays free for a ping.
-        frames_max = max(1, self._window - 1) if self.session == self._owner.session else 1
+        frames_max = max(1, self._window - 1)  # one slot stays free for a ping
         return self.ready and bool(self._waiting) and self._in_flight < frames_max
 
     def _pack(self) -> bytes:
@@ -160,7 +151,6 @@ class PeerLink(Link):
         batch = self._waiting.popleft()
         operations = [request.encoded() for request in batch.start(self._owner.now())]
         if not operations:
-            self._close_if_unused()
             return b""
         batch.tag = next(self._tags)
         self._sent[batch.tag] = batch
@@ -175,7 +165,7 @@ class PeerLink(Link):
             forwarded_for=batch.forwarded_for,
             forwarded_with=batch.forwarded_with,
             tag=batch.tag,
-            session=b"" if batch.session == self.session else batch.session,
+            session=b"" if batch.session == self._owner.session else batch.session,
             for_consumers=batch.is_for_consumers,
             traces=_traces_of(batch) if batch.spans and self._takes_traces else None,
         ).SerializeToString()
@@ -186,7 +176,7 @@ class PeerLink(Link):
         Writes whose not_after_ms the caller chose need it, because that time may be after the caller's
         timeout.
         """
-        if self._clock_ahead_ms is None or not batch.has_writes or batch.session == self._owner.session:
+        if not batch.has_writes or batch.session == self._owner.session:
             return 0
         return int(1000 * self._owner.now() + self._clock_ahead_ms)
 
@@ -206,13 +196,9 @@ class PeerLink(Link):
         owner.record_answer(self.address, has_answered=True)
         for stamp in welcome.stamps:
             owner.clocks.learn(stamp.group, stamp.stamp_ms, 1000 * owner.now())
-        self._takes_tags = welcome.takes_tags
         self._takes_traces = welcome.takes_traces
-        if self.session != owner.session:
-            self.target = None  # it is not used for long
-        for batch in self._pop_waiting():
-            self.push(batch)
-        self._close_if_unused()
+        if self._waiting:
+            self._wake_up()
 
     def _on_response(self, response: wire.StreamResponse, size_bytes: int) -> None:
         self._learn_clock(response.clock_ms)
@@ -221,7 +207,7 @@ class PeerLink(Link):
         now_ms = 1000 * owner.now()
         is_large = size_bytes > limits.UNARY_FREE_BYTES
         for answers in response.answers:
-            batch = self._sent.get(tag) if (tag := answers.tag) else self._untagged(answers)
+            batch = self._sent.get(answers.tag)
             if batch is None:
                 continue
             if (stamp_ms := answers.stamp_ms) and (group := answers.token.group):
@@ -230,17 +216,6 @@ class PeerLink(Link):
             if not batch.requests:
                 del self._sent[batch.tag]
                 self._frame_answered(more_wait=bool(self._waiting))
-        self._close_if_unused()
-
-    def _untagged(self, answers: pb.Answers) -> RequestBatch | None:
-        """Returns the batch for a response without a tag, which a node of an earlier release sends."""
-        sequence = answers.results[0].sequence if answers.results else 0
-        return next((batch for batch in self._sent.values() if sequence in batch.requests), None)
-
-    def _close_if_unused(self) -> None:
-        if self.session != self._owner.session and not (self._sent or self._waiting):
-            self._owner.remove(self)
-            self.abandon("it is not needed any more")
 
     def _on_slow_welcome(self) -> None:
         self._owner.record_answer(self.address, has_answered=False)

@@ -3,10 +3,8 @@
 The attempts of a request go in rounds, and a round tries each replica once. The request remembers what its
 refusals have revealed in `tried`, `hint` and `moved_to`.
 
-Invariants:
-- A call that another node has forwarded is not forwarded again.
-- A node that has just failed to respond is skipped, unless there is no other. An unreachable node is always
-  skipped.
+Invariant: a node that has just failed to respond is skipped, unless there is no other. An unreachable node is
+always skipped.
 
 The choice is only a hint: a wrong one costs a redirect, but never gives a wrong result. This module sends
 nothing and reads no clock.
@@ -55,8 +53,6 @@ class ReplicaChoice:
 
         `leaders` caches the address of each leader for requests that are routed together.
         """
-        if request.call.is_forwarded:
-            return LOCAL
         if request.attempts is None and shard is not None:
             # The leaders are spread over the nodes, so they can search several shards at the same time.
             is_search = request.op.kind == SCAN and request.op.feature is not None

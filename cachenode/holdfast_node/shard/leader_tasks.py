@@ -8,9 +8,11 @@ Invariants:
   be behind the time, and its keys would expire early. A leader that hears no majority cannot commit either.
 - At most one entry of each kind is outstanding. An expire entry is proposed within 100 ms of the earliest
   deadline, evict entries while the state is over its budget.
-- From feature level 4, a policy is proposed with the epoch of this node's metadata. The state then refuses
-  those of leaders with older metadata. A new epoch alone is proposed only for `confirm_policy`: otherwise
-  each change of the map would cost an entry in every shard.
+- Nothing is proposed while both the shard and the cluster are below `LEVEL_MIN`. Afterwards the entry that
+  raises the shard's level comes before all others but the policy, which the first write needs.
+- A policy is proposed with the epoch of this node's metadata. The state then refuses those of leaders with
+  older metadata. A new epoch alone is proposed only for `confirm_policy`: otherwise each change of the map
+  would cost an entry in every shard.
 
 All decisions are made in `turn`, which the shard calls. Writes need no turn while `are_settled`. The only
 timer requests the next turn, or runs it while the group sleeps. What the entries do is decided in cache/.
@@ -20,6 +22,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast_raft.consensus.proposals import Applied, ProposalDone
 from holdfast_raft.errors import RaftError
 
@@ -30,7 +33,6 @@ from holdfast_node.cache.encoding.commands import (
 )
 from holdfast_node.cache.policy import Policy, wanted_policy
 from holdfast_node.eviction.driver import EVICT, EvictionDriver
-from holdfast_node.feature_levels import EVICTION_LEVEL
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.group_clock import GroupClock
 
@@ -189,6 +191,8 @@ class LeaderTasks:
             self.request_turn_at(now + STEER_RETRY)
             return False
         state = self._shard.state
+        if max(state.level, self._shard.cluster_level) < LEVEL_MIN:  # `want_level` requests the next turn
+            return False
         self.eviction.keep_evictor(now)
         if now >= self._retry_at:
             self._shard.slices.follow(self._configured().limit)
@@ -213,17 +217,15 @@ class LeaderTasks:
         """Proposes the wanted policy, or confirms that the state has it."""
         state, requested = self._shard.state, self._requested_epoch
         known = 0 if self._policy is None else self._policy.epoch
-        # The first policy of a shard comes before its level, so the cluster's level counts too.
-        has_epochs = max(state.level, self._shard.cluster_level) >= EVICTION_LEVEL
         if wanted == state.policy:
             # The state's epoch alone proves nothing: a merge may join a new epoch to an old budget.
             if known < max(requested, wanted.epoch) or _POLICY in self._in_flight:
                 return
-            if wanted.epoch >= requested or not has_epochs:
+            if wanted.epoch >= requested:
                 self.confirmed_epoch = requested
                 self._on_confirmed()
                 return
-        policy = wanted._replace(epoch=max(known, wanted.epoch)) if has_epochs else wanted
+        policy = wanted._replace(epoch=max(known, wanted.epoch))
         if state.sealed is None and not self._policy_holds:
             self.propose(_POLICY, lambda stamp_ms: encode_policy(stamp_ms, policy), now)
 

@@ -97,7 +97,7 @@ def _add_namespaces(answer: pb.GetStatusResponse, gathered: Gathered, grants: Gr
         if name != JOBS_NAMESPACE:
             total.update(rates)
         nodes = {replica.node for replicas in {shard.replicas for shard in shards} for replica in replicas}
-        status.rates.CopyFrom(rates_message(rates, is_partial=not nodes <= view.counting))
+        status.rates.CopyFrom(rates_message(rates, is_partial=not nodes <= view.reports.keys()))
         status.hot_keys.extend(view.hot_keys.get(name, ()))
         for hot in status.hot_keys:
             if not hot.key.startswith(grants.to_keys(name).read):

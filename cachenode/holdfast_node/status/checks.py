@@ -38,9 +38,6 @@ def node_problems(nodes: Iterable[pb.Node], reports: Mapping[int, Report]) -> It
         if node.id not in reports:
             continue
         name, answer = f"node {node.id}", reports[node.id].answer
-        if not answer.HasField("figures"):
-            text = f"{name} runs an earlier release: it does not report its rates, disk and certificate"
-            yield Problem("unchecked", text, node.id)
         for kind, text in sorted(answer.own_problems.items()):
             yield Problem(kind, text if text.startswith(f"{name} ") else f"{name} reports: {text}", node.id)
         share = node.memory_used_bytes / node.memory_limit_bytes if node.memory_limit_bytes else 0

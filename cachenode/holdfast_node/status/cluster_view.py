@@ -33,9 +33,9 @@ class Report(NamedTuple):
 
     @property
     def disk(self) -> str:
-        """The state of the disk, as in Node.disk. It is empty for releases that send no stats."""
+        """The state of the disk, as in Node.disk."""
         states = (state for state in ("fault", "full", "low") if f"disk-{state}" in self.answer.own_problems)
-        return next(states, "ok" if self.answer.HasField("figures") else "")
+        return next(states, "ok")
 
 
 class DueReplicas(NamedTuple):
@@ -58,7 +58,6 @@ class ClusterView:
         is_served: Whether every group has a leader that has answered.
         shards: The status of each group, including the placement group.
         rates: The per-second rates of each namespace.
-        counting: The nodes that have sent counters.
         mirror_ages_s: Each mirror's lag over the shards whose leaders have answered. It is infinite while a
             copy is incomplete.
         fenced_sources: The namespaces that refuse writes because their mirror is silent.
@@ -78,7 +77,6 @@ class ClusterView:
         self.is_served = False
         self.shards: dict[int, pb.ShardStatus] = {}
         self.rates: defaultdict[str, Sums] = defaultdict(Sums)
-        self.counting: set[int] = set()
         self.hot_keys: dict[str, list[placement.HotKey]] = {}
         self.mirror_ages_s: dict[str, float] = {}
         self.fenced_sources = {name for each in reports.values() for name in each.answer.fenced_sources}
@@ -105,9 +103,7 @@ class ClusterView:
         self.outages = {(each.node, each.group) for each in self.problems if each.kind in OUTAGES}
         self.is_served = all(status.leader in reports for status in self.shards.values())
         for node, report in reports.items():
-            if report.answer.HasField("figures"):
-                self._add_rates(node, report, before)
-                self.counting.add(node)
+            self._add_rates(node, report, before)
             for name, age_s in report.answer.mirror_ages_s.items():
                 self.mirror_ages_s[name] = max(age_s, self.mirror_ages_s.get(name, 0.0))
             yield

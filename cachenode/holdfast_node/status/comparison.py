@@ -103,8 +103,7 @@ class Comparison:
             if replica.is_leader and group in groups and len(groups[group].replicas) > 1
         ]
         results.compared_at = dict.fromkeys(led, 0.0) | results.compared_at
-        # Release 0.1.0, which has no level, would compute the digests of all its replicas in one stall.
-        usable = {node.id for node in self._nodes() if node.is_up and node.program_level}
+        usable = {node.id for node in self._nodes() if node.is_up}
         batches = []
         for candidates in (results.by_group, [group for group in led if group not in results.by_group]):
             due = [groups[group] for group in candidates if self._due.get(group, 0.0) <= now]

@@ -49,7 +49,7 @@ class TracingService:
         response = pb.ListSlowOperationsResponse(threshold_ms=context.slow.threshold_ms)
         for reply in await ask_nodes(context, self._forwarder, targets, request, PEER_S, caller=call.caller):
             if reply.answer is None:
-                response.silent_nodes.add(node=reply.node, problem=reply.why_missing("this list"))
+                response.silent_nodes.add(node=reply.node, problem=reply.why_missing())
             else:
                 operations += reply.answer.operations
         operations.sort(key=lambda operation: -operation.began_ms)

@@ -12,49 +12,44 @@ from google.protobuf.internal import builder as _builder
 _sym_db = _symbol_database.Default()
 
 
-from holdfast.v1 import cache_pb2 as holdfast_dot_v1_dot_cache__pb2
 from holdfast.v1 import types_pb2 as holdfast_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1eholdfast_node/v1/command.proto\x12\x10holdfast_node.v1\x1a\x17holdfast/v1/cache.proto\x1a\x17holdfast/v1/types.proto\"{\n\x05\x42\x61tch\x12#\n\x04runs\x18\x01 \x03(\x0b\x32\x15.holdfast_node.v1.Run\x12!\n\x05units\x18\x02 \x01(\x0b\x32\x12.holdfast.v1.Units\x12*\n\x07victims\x18\x03 \x01(\x0b\x32\x19.holdfast_node.v1.Victims\"8\n\x07Victims\x12\x0e\n\x06\x62\x65\x66ore\x18\x01 \x03(\x0c\x12\r\n\x05\x61\x66ter\x18\x02 \x03(\x0c\x12\x0e\n\x06is_all\x18\x03 \x01(\x08\"R\n\x03Run\x12\x0f\n\x07session\x18\x01 \x01(\x0c\x12\x16\n\x0e\x61nswered_below\x18\x02 \x01(\x04\x12\x12\n\noperations\x18\x03 \x03(\x0c\x12\x0e\n\x06\x61uthor\x18\x04 \x01(\t\"\x1c\n\x0cTouchSamples\x12\x0c\n\x04keys\x18\x01 \x03(\x0c\"\x1a\n\x06\x45xpire\x12\x10\n\x08keys_max\x18\x01 \x01(\r\"\x19\n\x05\x45vict\x12\x10\n\x08keys_max\x18\x01 \x01(\r\"\xf4\x02\n\x06Policy\x12\x14\n\x0c\x62udget_bytes\x18\x01 \x01(\x04\x12,\n\x08\x65viction\x18\x02 \x01(\x0e\x32\x1a.holdfast_node.v1.Eviction\x12\x16\n\x0ehistory_events\x18\x03 \x01(\x04\x12\x15\n\rhistory_bytes\x18\x04 \x01(\x04\x12\x13\n\x0blimit_bytes\x18\x05 \x01(\x04\x12\x12\n\nlimit_keys\x18\x06 \x01(\x04\x12\x13\n\x0bslice_bytes\x18\x07 \x01(\x04\x12\x12\n\nslice_keys\x18\x08 \x01(\x04\x12\r\n\x05\x65poch\x18\t \x01(\x04\x12(\n\tconsumers\x18\n \x03(\x0b\x32\x15.holdfast.v1.Consumer\x12\x17\n\x0fqueue_bytes_max\x18\x14 \x01(\x04\x12#\n\x06mirror\x18\x0f \x01(\x0b\x32\x13.holdfast.v1.Mirror\x12.\n\x0c\x64\x65vice_rules\x18\x15 \x01(\x0b\x32\x18.holdfast.v1.DeviceRules\"\x91\x01\n\x04Seal\x12\x0c\n\x04plan\x18\x01 \x01(\x04\x12\x0f\n\x07\x64\x65\x63ides\x18\x02 \x01(\x08\x12)\n\x07targets\x18\x03 \x03(\x0b\x32\x18.holdfast_node.v1.Target\x12-\n\x06others\x18\x04 \x03(\x0b\x32\x1d.holdfast_node.v1.OtherSource\x12\x10\n\x08\x61head_ms\x18\x05 \x01(\x04\"E\n\x06Target\x12\r\n\x05group\x18\x01 \x01(\x04\x12\r\n\x05start\x18\x02 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x03 \x01(\x0c\x12\x10\n\x08replicas\x18\x04 \x03(\x04\"9\n\x0bOtherSource\x12\r\n\x05group\x18\x01 \x01(\x04\x12\r\n\x05index\x18\x02 \x01(\x04\x12\x0c\n\x04term\x18\x03 \x01(\x04\"\x15\n\x05\x41\x62ort\x12\x0c\n\x04plan\x18\x01 \x01(\x04\"\x16\n\x06Unseal\x12\x0c\n\x04plan\x18\x01 \x01(\x04\"\x1b\n\nRaiseLevel\x12\r\n\x05level\x18\x01 \x01(\r\"R\n\x0bRestoreKeys\x12\x0e\n\x06places\x18\x01 \x03(\x0c\x12\x0f\n\x07records\x18\x02 \x03(\x0c\x12\x10\n\x08stamp_ms\x18\x03 \x01(\x04\x12\x10\n\x08revision\x18\x04 \x01(\x04\"H\n\rReadableBatch\x12+\n\x04runs\x18\x01 \x03(\x0b\x32\x1d.holdfast_node.v1.ReadableRunJ\x04\x08\x02\x10\x03J\x04\x08\x03\x10\x04\"E\n\x0bReadableRun\x12*\n\noperations\x18\x03 \x03(\x0b\x32\x16.holdfast.v1.OperationJ\x04\x08\x01\x10\x02J\x04\x08\x02\x10\x03*N\n\x08\x45viction\x12\x18\n\x14\x45VICTION_UNSPECIFIED\x10\x00\x12\x12\n\x0e\x45VICTION_CLOCK\x10\x01\x12\x14\n\x10\x45VICTION_NOEVICT\x10\x02\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1eholdfast_node/v1/command.proto\x12\x10holdfast_node.v1\x1a\x17holdfast/v1/types.proto\"{\n\x05\x42\x61tch\x12#\n\x04runs\x18\x01 \x03(\x0b\x32\x15.holdfast_node.v1.Run\x12!\n\x05units\x18\x02 \x01(\x0b\x32\x12.holdfast.v1.Units\x12*\n\x07victims\x18\x03 \x01(\x0b\x32\x19.holdfast_node.v1.Victims\"8\n\x07Victims\x12\x0e\n\x06\x62\x65\x66ore\x18\x01 \x03(\x0c\x12\r\n\x05\x61\x66ter\x18\x02 \x03(\x0c\x12\x0e\n\x06is_all\x18\x03 \x01(\x08\"R\n\x03Run\x12\x0f\n\x07session\x18\x01 \x01(\x0c\x12\x16\n\x0e\x61nswered_below\x18\x02 \x01(\x04\x12\x12\n\noperations\x18\x03 \x03(\x0c\x12\x0e\n\x06\x61uthor\x18\x04 \x01(\t\"\x1c\n\x0cTouchSamples\x12\x0c\n\x04keys\x18\x01 \x03(\x0c\"\x1a\n\x06\x45xpire\x12\x10\n\x08keys_max\x18\x01 \x01(\r\"\x19\n\x05\x45vict\x12\x10\n\x08keys_max\x18\x01 \x01(\r\"\xf4\x02\n\x06Policy\x12\x14\n\x0c\x62udget_bytes\x18\x01 \x01(\x04\x12,\n\x08\x65viction\x18\x02 \x01(\x0e\x32\x1a.holdfast_node.v1.Eviction\x12\x16\n\x0ehistory_events\x18\x03 \x01(\x04\x12\x15\n\rhistory_bytes\x18\x04 \x01(\x04\x12\x13\n\x0blimit_bytes\x18\x05 \x01(\x04\x12\x12\n\nlimit_keys\x18\x06 \x01(\x04\x12\x13\n\x0bslice_bytes\x18\x07 \x01(\x04\x12\x12\n\nslice_keys\x18\x08 \x01(\x04\x12\r\n\x05\x65poch\x18\t \x01(\x04\x12(\n\tconsumers\x18\n \x03(\x0b\x32\x15.holdfast.v1.Consumer\x12\x17\n\x0fqueue_bytes_max\x18\x14 \x01(\x04\x12#\n\x06mirror\x18\x0f \x01(\x0b\x32\x13.holdfast.v1.Mirror\x12.\n\x0c\x64\x65vice_rules\x18\x15 \x01(\x0b\x32\x18.holdfast.v1.DeviceRules\"\x91\x01\n\x04Seal\x12\x0c\n\x04plan\x18\x01 \x01(\x04\x12\x0f\n\x07\x64\x65\x63ides\x18\x02 \x01(\x08\x12)\n\x07targets\x18\x03 \x03(\x0b\x32\x18.holdfast_node.v1.Target\x12-\n\x06others\x18\x04 \x03(\x0b\x32\x1d.holdfast_node.v1.OtherSource\x12\x10\n\x08\x61head_ms\x18\x05 \x01(\x04\"E\n\x06Target\x12\r\n\x05group\x18\x01 \x01(\x04\x12\r\n\x05start\x18\x02 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x03 \x01(\x0c\x12\x10\n\x08replicas\x18\x04 \x03(\x04\"9\n\x0bOtherSource\x12\r\n\x05group\x18\x01 \x01(\x04\x12\r\n\x05index\x18\x02 \x01(\x04\x12\x0c\n\x04term\x18\x03 \x01(\x04\"\x15\n\x05\x41\x62ort\x12\x0c\n\x04plan\x18\x01 \x01(\x04\"\x16\n\x06Unseal\x12\x0c\n\x04plan\x18\x01 \x01(\x04\"\x1b\n\nRaiseLevel\x12\r\n\x05level\x18\x01 \x01(\r\"R\n\x0bRestoreKeys\x12\x0e\n\x06places\x18\x01 \x03(\x0c\x12\x0f\n\x07records\x18\x02 \x03(\x0c\x12\x10\n\x08stamp_ms\x18\x03 \x01(\x04\x12\x10\n\x08revision\x18\x04 \x01(\x04*N\n\x08\x45viction\x12\x18\n\x14\x45VICTION_UNSPECIFIED\x10\x00\x12\x12\n\x0e\x45VICTION_CLOCK\x10\x01\x12\x14\n\x10\x45VICTION_NOEVICT\x10\x02\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'holdfast_node.v1.command_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_EVICTION']._serialized_start=1412
-  _globals['_EVICTION']._serialized_end=1490
-  _globals['_BATCH']._serialized_start=102
-  _globals['_BATCH']._serialized_end=225
-  _globals['_VICTIMS']._serialized_start=227
-  _globals['_VICTIMS']._serialized_end=283
-  _globals['_RUN']._serialized_start=285
-  _globals['_RUN']._serialized_end=367
-  _globals['_TOUCHSAMPLES']._serialized_start=369
-  _globals['_TOUCHSAMPLES']._serialized_end=397
-  _globals['_EXPIRE']._serialized_start=399
-  _globals['_EXPIRE']._serialized_end=425
-  _globals['_EVICT']._serialized_start=427
-  _globals['_EVICT']._serialized_end=452
-  _globals['_POLICY']._serialized_start=455
-  _globals['_POLICY']._serialized_end=827
-  _globals['_SEAL']._serialized_start=830
-  _globals['_SEAL']._serialized_end=975
-  _globals['_TARGET']._serialized_start=977
-  _globals['_TARGET']._serialized_end=1046
-  _globals['_OTHERSOURCE']._serialized_start=1048
-  _globals['_OTHERSOURCE']._serialized_end=1105
-  _globals['_ABORT']._serialized_start=1107
-  _globals['_ABORT']._serialized_end=1128
-  _globals['_UNSEAL']._serialized_start=1130
-  _globals['_UNSEAL']._serialized_end=1152
-  _globals['_RAISELEVEL']._serialized_start=1154
-  _globals['_RAISELEVEL']._serialized_end=1181
-  _globals['_RESTOREKEYS']._serialized_start=1183
-  _globals['_RESTOREKEYS']._serialized_end=1265
-  _globals['_READABLEBATCH']._serialized_start=1267
-  _globals['_READABLEBATCH']._serialized_end=1339
-  _globals['_READABLERUN']._serialized_start=1341
-  _globals['_READABLERUN']._serialized_end=1410
+  _globals['_EVICTION']._serialized_start=1242
+  _globals['_EVICTION']._serialized_end=1320
+  _globals['_BATCH']._serialized_start=77
+  _globals['_BATCH']._serialized_end=200
+  _globals['_VICTIMS']._serialized_start=202
+  _globals['_VICTIMS']._serialized_end=258
+  _globals['_RUN']._serialized_start=260
+  _globals['_RUN']._serialized_end=342
+  _globals['_TOUCHSAMPLES']._serialized_start=344
+  _globals['_TOUCHSAMPLES']._serialized_end=372
+  _globals['_EXPIRE']._serialized_start=374
+  _globals['_EXPIRE']._serialized_end=400
+  _globals['_EVICT']._serialized_start=402
+  _globals['_EVICT']._serialized_end=427
+  _globals['_POLICY']._serialized_start=430
+  _globals['_POLICY']._serialized_end=802
+  _globals['_SEAL']._serialized_start=805
+  _globals['_SEAL']._serialized_end=950
+  _globals['_TARGET']._serialized_start=952
+  _globals['_TARGET']._serialized_end=1021
+  _globals['_OTHERSOURCE']._serialized_start=1023
+  _globals['_OTHERSOURCE']._serialized_end=1080
+  _globals['_ABORT']._serialized_start=1082
+  _globals['_ABORT']._serialized_end=1103
+  _globals['_UNSEAL']._serialized_start=1105
+  _globals['_UNSEAL']._serialized_end=1127
+  _globals['_RAISELEVEL']._serialized_start=1129
+  _globals['_RAISELEVEL']._serialized_end=1156
+  _globals['_RESTOREKEYS']._serialized_start=1158
+  _globals['_RESTOREKEYS']._serialized_end=1240
 # @@protoc_insertion_point(module_scope)

@@ -18,7 +18,6 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
-from holdfast.v1 import cache_pb2 as _cache_pb2
 from holdfast.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
@@ -512,47 +511,3 @@ class RestoreKeys(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RestoreKeys: _TypeAlias = RestoreKeys  # noqa: Y015
-
-@_typing.final
-class ReadableBatch(_message.Message):
-    """A Batch with parsed operations. It is never written, and only releases up to 0.4.0 read it."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    RUNS_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def runs(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReadableRun]: ...
-    def __init__(
-        self,
-        *,
-        runs: _abc.Iterable[Global___ReadableRun] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["runs", b"runs"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___ReadableBatch: _TypeAlias = ReadableBatch  # noqa: Y015
-
-@_typing.final
-class ReadableRun(_message.Message):
-    """A Run with parsed operations. The field numbers are those of Run."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    OPERATIONS_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def operations(self) -> _containers.RepeatedCompositeFieldContainer[_cache_pb2.Operation]: ...
-    def __init__(
-        self,
-        *,
-        operations: _abc.Iterable[_cache_pb2.Operation] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["operations", b"operations"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___ReadableRun: _TypeAlias = ReadableRun  # noqa: Y015

@@ -190,7 +190,7 @@ class Receipt(_message.Message):
     incarnation: _builtins.int
     namespace: _builtins.str
     lease_ms: _builtins.int
-    """Level 5. As in its Take."""
+    """As in its Take."""
     @_builtins.property
     def confirm(self) -> _cache_pb2.Confirm: ...
     @_builtins.property

@@ -177,13 +177,11 @@ class Report(_message.Message):
     """The highest feature level that its program knows, and the one that its data directory demands of a program."""
     stored_level: _builtins.int
     spare_cpu_percent: _builtins.int
-    """How much more CPU its host and its control groups could give it, in percent of one core. Absent: unknown.
-    It needs no feature level: reports are not stored, and older programs ignore the field.
-    """
+    """How much more CPU its host and its control groups could give it, in percent of one core. Absent: unknown."""
     machine: _builtins.str
-    """Equal for the nodes under one running kernel, in whatever container. Empty: unknown. It needs no feature level."""
+    """Equal for the nodes under one running kernel, in whatever container. Empty: unknown."""
     reached_nodes: _builtins.int
-    """How many nodes it reaches, with itself. 0: unknown. It needs no feature level."""
+    """How many nodes it reaches, with itself. 0: unknown."""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaReport]: ...
     @_builtins.property
@@ -194,15 +192,15 @@ class Report(_message.Message):
 
     @_builtins.property
     def slices(self) -> _containers.RepeatedCompositeFieldContainer[Global___SliceReport]:
-        """Level 4. For each replica of a namespace with several shards, and each of its limits on bytes and keys."""
+        """For each replica of a namespace with several shards, and each of its limits on bytes and keys."""
 
     @_builtins.property
     def usage(self) -> _containers.RepeatedCompositeFieldContainer[Global___Usage]:
-        """The namespaces that its clients use. It needs no feature level either."""
+        """The namespaces that its clients use."""
 
     @_builtins.property
     def unsettled_rules(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Level 8. The namespaces whose rules for devices disagree with a key in a shard that it leads."""
+        """The namespaces whose rules for devices disagree with a key in a shard that it leads."""
 
     def __init__(
         self,
@@ -235,7 +233,7 @@ Global___Report: _TypeAlias = Report  # noqa: Y015
 
 @_typing.final
 class MemoryReport(_message.Message):
-    """From every node to those with which it shares a shard, 1 to 20 times a second, if their programs know level 4."""
+    """From every node to those with which it shares a shard, 1 to 20 times a second."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -286,14 +284,14 @@ class MemoryReport(_message.Message):
     """The memory that the keys of each evicting shard may take, and the history of each shard."""
     history_bytes_max: _builtins.int
     unpacked_kept_bytes: _builtins.int
-    """What kept_bytes would be in release 0.5.0, which neither packs nor compresses."""
+    """What kept_bytes would be if the keys were neither packed nor compressed."""
     @_builtins.property
     def paused_groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Their leaders should propose no writes until this node has shortened its logs."""
 
     @_builtins.property
     def disk(self) -> Global___DiskReport:
-        """Absent: the node runs an earlier release."""
+        """Absent: not measured yet."""
 
     @_builtins.property
     def cache_bounds(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
@@ -301,7 +299,7 @@ class MemoryReport(_message.Message):
 
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaMemory]:
-        """Its replicas of level 7, while its keys take more than half of keys_bytes_max."""
+        """Its replicas, while its keys take more than half of keys_bytes_max."""
 
     def __init__(
         self,
@@ -455,7 +453,7 @@ Global___Usage: _TypeAlias = Usage  # noqa: Y015
 
 @_typing.final
 class RateSlices(_message.Message):
-    """From the placement leader: the answer to a report that has `usage`. So older programs never get one."""
+    """From the placement leader: the answer to a report that has `usage`."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -573,7 +571,7 @@ class ReplicaReport(_message.Message):
     confirmed_epoch: _builtins.int
     """The epoch of the latest PolicyOrder that its applied state fulfils. 0: none."""
     memory_bytes: _builtins.int
-    """The memory that its keys and queues take. 0: the node runs an earlier release."""
+    """The memory that its keys and queues take."""
     @_builtins.property
     def queues(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.QueueFigures]:
         """One for each consumer."""
@@ -869,7 +867,7 @@ Global___CopyOrder: _TypeAlias = CopyOrder  # noqa: Y015
 
 @_typing.final
 class SliceOrder(_message.Message):
-    """Level 4. To the leader of a shard: its new slice of a limit."""
+    """To the leader of a shard: its new slice of a limit."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1009,10 +1007,10 @@ class ClusterMetadata(_message.Message):
     placement_group: _builtins.int
     """Id of the placement group. Each move gives it a higher one. 0: unknown."""
     level: _builtins.int
-    """The active feature level, and the incarnation of the cluster. Both are 0 at level 0."""
+    """The active feature level, and the incarnation of the cluster. The incarnation is 0 until the cluster has one."""
     incarnation: _builtins.int
     splits_by_size: _builtins.bool
-    """Level 7. The planner splits large shards."""
+    """The planner splits large shards."""
     @_builtins.property
     def map(self) -> _cache_pb2.ShardMap: ...
     @_builtins.property
@@ -1071,32 +1069,28 @@ class NamespaceMetadata(_message.Message):
     """As in command.proto."""
     strict_ttl: _builtins.bool
     replicas: _builtins.int
-    """These three as in holdfast.v1.Namespace. replicas 0: an older placement leader has sent none of them."""
+    """These three as in holdfast.v1.Namespace. replicas 0: none of them is known yet."""
     unit_parts: _builtins.int
     unit_separator: _builtins.bytes
     eviction_policy: _builtins.str
-    """Level 4. As in holdfast.v1.Namespace."""
+    """As in holdfast.v1.Namespace."""
     home: _builtins.int
     leases: _builtins.bool
-    """Level 5. As in holdfast.v1.Namespace."""
+    """As in holdfast.v1.Namespace."""
     uncompressed: _builtins.bool
-    """Level 7. As in holdfast.v1.Namespace."""
+    """As in holdfast.v1.Namespace."""
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
-        """Level 4. Absent: none."""
+        """Absent: none."""
 
     @_builtins.property
-    def consumers(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Consumer]:
-        """Level 4."""
-
+    def consumers(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Consumer]: ...
     @_builtins.property
     def mirror(self) -> _types_pb2.Mirror:
-        """Level 4. As in holdfast.v1.Namespace."""
+        """As in holdfast.v1.Namespace."""
 
     @_builtins.property
-    def device_rules(self) -> _types_pb2.DeviceRules:
-        """Level 8."""
-
+    def device_rules(self) -> _types_pb2.DeviceRules: ...
     @_builtins.property
     def indexed_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -1161,7 +1155,7 @@ Global___NodeMetadata: _TypeAlias = NodeMetadata  # noqa: Y015
 
 @_typing.final
 class AccessPoll(_message.Message):
-    """Level 2. From every node to the nodes of the placement group, twice a second: the version of the access table
+    """From every node to the nodes of the placement group, twice a second: the version of the access table
     that it uses, and the one on its disk. 0: none.
     """
 
@@ -1174,7 +1168,7 @@ class AccessPoll(_message.Message):
     version: _builtins.int
     stored: _builtins.int
     asked_us: _builtins.int
-    """When it was sent, by the sender's monotonic clock. Earlier releases ignore the fields from here on."""
+    """When it was sent, by the sender's monotonic clock."""
     is_unheard: _builtins.bool
     """The sender lacks a recent confirmation. It asks all nodes, and each one answers."""
     def __init__(
@@ -1195,7 +1189,7 @@ Global___AccessPoll: _TypeAlias = AccessPoll  # noqa: Y015
 
 @_typing.final
 class AccessUpdate(_message.Message):
-    """Level 2. From the placement leader: the answer to a poll, and after each change."""
+    """From the placement leader: the answer to a poll, and after each change."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1228,7 +1222,7 @@ class AccessUpdate(_message.Message):
     """`rows` has what changed after this version. 0: it is the whole table."""
     version: _builtins.int
     asked_us: _builtins.int
-    """Of the receiver's latest poll. 0: one of the two runs an earlier release."""
+    """Of the receiver's latest poll."""
     age_ms: _builtins.int
     """No later version existed so long before this was sent."""
     @_builtins.property

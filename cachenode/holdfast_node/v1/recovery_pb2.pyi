@@ -24,7 +24,7 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class RecoveryAttempt(_message.Message):
-    """Level 4. One run of a recovery. It is the content of the file `recovery` in a data directory. Without `closed` it is
+    """One run of a recovery. It is the content of the file `recovery` in a data directory. Without `closed` it is
     also the row `recovered` of the access table.
     """
 

@@ -14,6 +14,7 @@ from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.seal import Target
 from holdfast_node.cache.state import State
 from holdfast_node.config import from_mapping
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node import initial_cluster
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import node_messages
@@ -77,7 +78,6 @@ class Cores(Cluster):
         nodes: int = 3,
         splits: tuple[str, ...] = (),
         placement: bool = False,
-        level: int = 0,
         **space: Any,
     ) -> None:
         """splits: cuts between the initial shards. space: settings of the namespace."""
@@ -91,7 +91,7 @@ class Cores(Cluster):
                 "namespaces": [{"name": "default", "splits": list(splits), **space}],
             }
         )
-        self.beginning = initial_cluster.of_config(first, level, incarnation=1)
+        self.beginning = initial_cluster.of_config(first, LEVEL_MAX, incarnation=1)
         if not placement:
             metadata = self.beginning.metadata._replace(placement=())
             self.beginning = initial_cluster.InitialCluster(metadata, None)

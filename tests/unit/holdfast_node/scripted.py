@@ -14,11 +14,13 @@ from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.v1 import cache_pb2 as pb
+from holdfast_node.cache.encoding.commands import encode_level
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.keyspace.history import Event
 from holdfast_node.cache.op import Op
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.state import State
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.shard.shard import Shard
 from holdfast_raft.consensus.election import Timing
 from holdfast_raft.consensus.proposals import Applied, EntryTimes
@@ -251,7 +253,11 @@ class Replica1:
         strict_ttl: bool = False,
         entry: MapEntry = ENTRY,
         state: State | None = None,
+        level: int = LEVEL_MAX,
     ) -> None:
+        """level: the feature level to which the state has already been raised."""
+        state = state or State()
+        state.apply(encode_level(0, level))
         self.clock = Clock()
         self.driver = Driver(self.clock)
         self.shard = Shard(

@@ -47,15 +47,13 @@ from holdfast_node.limits import CHUNK_BYTES_MAX
 from holdfast_node.v1 import snapshot_pb2 as pb
 
 FORMAT = 2
+"""The oldest format that is read. This and the next two hold single records, under a SHA-256 checksum."""
 SIFTING_FORMAT = 3
-"""The format while inherited events are still being filtered.
-
-An older release would trim the history too early.
-"""
+"""As FORMAT, while inherited events were still being filtered."""
 LEVEL_FORMAT = 4
-"""The format above feature level 0. The level in the head decides what else the chunks may contain."""
+"""As FORMAT, with a feature level in the head."""
 XXH3_FORMAT = 5
-"""The format from feature level 7 on. SHA-256 would take a quarter of the time spent writing pages."""
+"""The format that is written. It holds pages, and SHA-256 would take a quarter of the time spent on them."""
 # These limit the small items in one chunk or one digest step, so that each takes about a millisecond.
 _APPLIED_PER_CHUNK = 200
 _EVENTS_PER_CHUNK = 200
@@ -108,7 +106,7 @@ class Image:
         beside_keys = {_LOST: space.lost.keys, _TOMBSTONES: space.tombstones}
         held = {_KEYS: space.pages} | {owner: part for owner, part in beside_keys.items() if part.key_count}
         for number, queue in space.queues.items():
-            # Below feature level 5, the digest must not include the parts that level 5 introduced.
+            # The later parts count in the digest only if they have keys, as in every release.
             held |= {
                 (number, at): part for at, part in enumerate(queue.parts) if at < _MARKS or part.key_count
             }
@@ -158,7 +156,7 @@ class Image:
 
     def chunks(self) -> Iterator[bytes]:
         """Yields the state in chunks of up to about 256 KiB, or more if a single value is larger."""
-        checksum = _new_checksum(self._format())
+        checksum = xxh3_128()
         for chunk in self._parts():
             data = chunk.SerializeToString()
             checksum.update(_SIZE.pack(len(data)))
@@ -170,11 +168,8 @@ class Image:
             sessions=len(self._applied),
             applied=sum(len(applied) for *_, applied in self._applied),
             events=self._event_count,
+            xxh3=checksum.digest(),
         )
-        if self._format() == XXH3_FORMAT:
-            tail.xxh3 = checksum.digest()
-        else:
-            tail.sha256 = checksum.digest()
         yield pb.Chunk(tail=tail).SerializeToString()
 
     def records(self) -> Iterator[tuple[Sequence[bytes], Sequence[bytes]]]:
@@ -189,26 +184,17 @@ class Image:
 
     def _parts(self) -> Iterator[pb.Chunk]:
         yield pb.Chunk(head=self._head())
-        if self.level >= feature_levels.PAGES_LEVEL:
-            numbers: dict[Dictionary | None, int] = {}
-            for owner in list(self._pages):
-                starts, pages = self._pages.pop(owner)
-                starts, pages = starts[::-1], pages[::-1]
-                yield from page_chunks.chunks_of(starts, pages, _empty_records(*owner), numbers)
-        else:
-            for owner, records in self._pages_read():
-                yield from _record_chunks(records, owner)
+        numbers: dict[Dictionary | None, int] = {}
+        for owner in list(self._pages):
+            starts, pages = self._pages.pop(owner)
+            starts, pages = starts[::-1], pages[::-1]
+            yield from page_chunks.chunks_of(starts, pages, _empty_records(*owner), numbers)
         yield from self._session_chunks()
         yield from self._event_chunks()
 
-    def _format(self) -> int:
-        if self.level >= feature_levels.PAGES_LEVEL:
-            return XXH3_FORMAT
-        return LEVEL_FORMAT if self.level else SIFTING_FORMAT if self.sift_entries else FORMAT
-
     def _head(self) -> pb.Head:
         head = pb.Head(
-            format=self._format(),
+            format=XXH3_FORMAT,
             level=self.level,
             revision=self.revision,
             stamp_ms=self.stamp_ms,
@@ -268,7 +254,7 @@ class Image:
         self._event_count = 0
         own, *closed = self._events or [[]]
         for number, chunks in (*enumerate(closed, 1), (0, own)):
-            for chunk in _event_chunks(number, chunks, self.level):
+            for chunk in _event_chunks(number, chunks):
                 self._event_count += len(chunk.events.events)
                 self._event_count += sum(block.count for block in chunk.events.blocks)
                 yield chunk
@@ -308,7 +294,7 @@ class Image:
             self.sealed, self.max_aborted_plan, self.ancestors, self._closed, self.sift_entries,
         )  # fmt: skip
         digest = hashlib.sha256(repr(fields).encode())
-        if self.level:  # At level 0, the digest must match the one that release 0.1.0 computes.
+        if self.level:
             digest.update(b"level %d" % self.level)
         if self.sealed is not None and self.sealed.ahead_ms:
             digest.update(b"ahead %d" % self.sealed.ahead_ms)
@@ -363,7 +349,7 @@ def _empty_records(consumer: int, at: int) -> pb.Records:
     )
 
 
-def _record_chunks(records: dict[bytes, bytes], owner: _Owner = _KEYS) -> Iterator[pb.Chunk]:
+def _record_chunks(records: dict[bytes, bytes]) -> Iterator[pb.Chunk]:
     """Yields the records in key order as one chunk, or as several if the values are large."""
     keys = sorted(records)
     values = list(map(records.__getitem__, keys))
@@ -373,21 +359,21 @@ def _record_chunks(records: dict[bytes, bytes], owner: _Owner = _KEYS) -> Iterat
     while start < len(keys):
         fitting_end = bisect_right(bytes_before, bytes_before[start] + CHUNK_BYTES_MAX) - 1
         end = max(start + 1, fitting_end)
-        chunk = pb.Chunk(records=_empty_records(*owner))
+        chunk = pb.Chunk()
         chunk.records.keys.extend(keys[start:end])
         chunk.records.records.extend(values[start:end])
         yield chunk
         start = end
 
 
-def _event_chunks(line: int, chunks: list[Chunk], level: int) -> Iterator[pb.Chunk]:
+def _event_chunks(line: int, chunks: list[Chunk]) -> Iterator[pb.Chunk]:
     """Yields the events of one line of the history as snapshot chunks, and empties `chunks`.
 
     A chunk may be empty if many consecutive events belong to other shards' keys.
     """
     part, size, visited = pb.Events(line=line), 0, 0
     for chunk in chunks:
-        keeps_blocks = level >= feature_levels.PAGES_LEVEL and chunk.keys == EVERYWHERE
+        keeps_blocks = chunk.keys == EVERYWHERE
         while chunk.events:  # frees each event after it was read
             if keeps_blocks and (block := chunk.events.pop_compressed()):
                 data = cast("bytes", block.content)

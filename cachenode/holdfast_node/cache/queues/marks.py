@@ -15,7 +15,7 @@ from holdfast_node.cache.results import ANY_NUMBER, QueuedChange
 ASIDE_MARKS: Final = struct.Struct("<QqQ?")
 """The layout of the first four fields of `Marks` in the record of a change that is set aside."""
 LATER_MARKS: Final = struct.Struct("<BQ")
-"""The layout of `premise` and `changed_at` (feature level 7), stored only if one of them is set."""
+"""The layout of `premise` and `changed_at`, stored only if one of them is set."""
 ALL_FIELDS: Final = 1
 """The value of `changed_at` when the consumer may have seen nothing of the document."""
 _RECORD: Final = struct.Struct("<QQqQ?")

@@ -134,7 +134,7 @@ def _why_not_leader(cluster: ProjectedCluster, node: int) -> str:
         return f"is {busy} % busy itself (add a node)"
     reported = [loads.node(node).spare_cpu_percent for loads in cluster.recent]
     if reported[-1] is None:
-        return "does not report the spare CPU of its host (an older release, or no access to /proc)"
+        return "does not report the spare CPU of its host (no access to /proc)"
     spare = median_low(percent or 0 for percent in reported)
     if busy + spare < CORE_PERCENT_MIN:
         return f"has only {spare} % of a core to spare on its host or in its container"

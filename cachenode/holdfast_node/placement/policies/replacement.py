@@ -169,7 +169,7 @@ def drain_warnings(content: Content, loads: Loads, now_ms: int, node: int) -> li
 def stuck_plans(cluster: ProjectedCluster) -> Iterator[tuple[int, str]]:
     """Yields (plan, reason) for open plans that wait for a lost node or give a host the majority.
 
-    The latter began before a third host joined or its drain was ended, or under a leader of an older release.
+    The latter began before a third host joined or its drain was ended.
     """
     lost = lost_nodes(cluster)
     for plan in cluster.content.plans.values():

@@ -4,7 +4,7 @@ Replicas of one shard should not fail together. But two nodes that share a shard
 all their entries then travel in one message and need one sync.
 
 A host is the text of an address. Several hosts can be one machine, as pods are. Only reports show that, so a
-node of an older release, or one that has not reported to this leader, is known only by its host.
+node that has not reported to this leader is known only by its host.
 """
 
 from __future__ import annotations

@@ -11,7 +11,6 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError as WireError
 from holdfast.v1 import cache_pb2 as pb
-from holdfast.v1 import types_pb2 as types
 from msgspec import Struct
 
 from holdfast_node import limits
@@ -50,7 +49,7 @@ def parse_operation(data: bytes) -> pb.Operation:
         raise messages.invalid("", f"the bytes are not a holdfast.v1.Operation: {error}") from None
 
 
-def parsed(operation: pb.Operation, *, has_session: bool, has_token: bool) -> Parsed:
+def parsed(operation: pb.Operation, *, has_session: bool) -> Parsed:
     """Converts an operation's text fields to bytes in place, and finds the keys it reads or writes.
 
     Raises INVALID.
@@ -72,9 +71,6 @@ def parsed(operation: pb.Operation, *, has_session: bool, has_token: bool) -> Pa
     kind = operation.WhichOneof("kind")
     if kind in DEVICE_METHODS:
         return _parsed_device_operation(operation, kind)
-    read = operation.scan if kind == "scan" else operation.get
-    if read.level == types.LEVEL_SESSION and not has_token:  # a replica of release 0.4.0 would just answer
-        read.level, is_changed = types.LEVEL_LINEARIZABLE, True
     access, keys = _access_of(operation, kind)
     return Parsed(operation, access, keys, is_changed)
 

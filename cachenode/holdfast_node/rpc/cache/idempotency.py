@@ -13,14 +13,11 @@ from functools import lru_cache, partial
 from hashlib import blake2b
 from typing import Final
 
-from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.cache.sessions import IDEMPOTENT
-from holdfast_node.feature_levels import IDEMPOTENCY_LEVEL
 from holdfast_node.requests.call import IDEMPOTENCY_KEY, Call
-from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.request import RequestSpec
 
@@ -28,21 +25,13 @@ _ATTEMPT_S_MAX: Final = limits.IDEMPOTENCY_ATTEMPT_MS_MAX / 1000
 _hasher = partial(blake2b, digest_size=8)
 
 
-def with_idempotency_key(
-    request: RequestSpec, call: Call, context: NodeContext, key: bytes = b""
-) -> RequestSpec:
+def with_idempotency_key(request: RequestSpec, call: Call, key: bytes = b"") -> RequestSpec:
     """Derives the write's request id from the call's idempotency key, and shortens the deadline.
 
-    `key` is needed for the write of a device. Raises HoldfastError if the write already has a request id, or
-    if the feature level is too low.
+    `key` is needed for the write of a device. Raises HoldfastError if the write already has a request id.
     """
     if request.session:
         raise invalid(IDEMPOTENCY_KEY, "excludes a request id: send one of them")
-    if context.feature_level < IDEMPOTENCY_LEVEL:
-        advice = "finish `holdfast cluster upgrade`, or send a request id"
-        error = invalid(IDEMPOTENCY_KEY, f"needs feature level {IDEMPOTENCY_LEVEL}: {advice}")
-        # An older node ignores the key, and another one may have reached the level already.
-        raise error.under(Outcome.UNKNOWN) if call.is_repeated else error
     request.operation.sequence = _begin(call, key or request.operation.key or _first_key(request.operation))
     request.session = _session_of(call.caller.name, call.caller.device)
     return request

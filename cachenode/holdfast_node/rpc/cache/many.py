@@ -1,7 +1,7 @@
 """Starts the items of a unary GetMany or PutMany, and collects the outcome of each.
 
 An item is the same operation as in a Get or Put. It therefore shares batches with other calls, has its
-permissions checked and keeps its identity through retries. Older nodes can serve it too.
+permissions checked and keeps its identity through retries.
 
 Invariants:
 - The node admits all items of a call or none. They count as in flight while they wait here, and so does the

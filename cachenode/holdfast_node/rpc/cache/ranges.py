@@ -125,7 +125,7 @@ class DeleteWalk(_Walk):
         self._part = part = self._left.intersect(shard) if shard else self._left
         operation = pb.Operation()
         operation.CopyFrom(self._request.operation)
-        # An undivided delete keeps its encoding, so that it matches what earlier releases send.
+        # An undivided delete keeps its encoding, so that its retry matches it at any node.
         if part != self._whole and not part.is_empty():
             keys = operation.delete.range
             if self._is_hashed:

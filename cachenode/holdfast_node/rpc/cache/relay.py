@@ -580,4 +580,4 @@ class Relay:
 
 
 def _parsed(message: pb.Operation, frame: Frame) -> Parsed:
-    return frame_operations.parsed(message, has_session=bool(frame.session), has_token=bool(frame.token))
+    return frame_operations.parsed(message, has_session=bool(frame.session))

@@ -142,16 +142,14 @@ class CacheService:
     def _unary(self, shape: Shape, request: Any, call: Call, done: Done) -> None:
         decoded = unary.decode_request(request)
         if call.metadata and call.idempotency_key and shape is not _scan:
-            decoded = idempotency.with_idempotency_key(decoded, call, self._context)
+            decoded = idempotency.with_idempotency_key(decoded, call)
         if call.is_repeated and not decoded.session and (refusal := unary.retry_error(decoded.operation)):
             raise refusal
         answer = partial(self._answer, shape, request, decoded, call, done)
         try:
-            if shape is _scan and not call.is_forwarded:
+            if shape is _scan:
                 ranges.ScanWalk(self._context, self._gateway, decoded, call, answer).start()
-            elif (
-                shape is _delete and request.delete.paged and not (decoded.operation.key or call.is_forwarded)
-            ):
+            elif shape is _delete and request.delete.paged and not decoded.operation.key:
                 self._delete_page(request, decoded, call, done)
             else:
                 self._gateway.submit(decoded, call, answer)
@@ -224,9 +222,7 @@ class CacheService:
         items = unary.items_of_put(request)
         if call.idempotency_key:
             plain = items.request_at
-            items = items._replace(
-                request_at=lambda at: idempotency.with_idempotency_key(plain(at), call, self._context)
-            )
+            items = items._replace(request_at=lambda at: idempotency.with_idempotency_key(plain(at), call))
         elif call.is_repeated and (refusal := unary.put_many_retry_error(request)):
             raise refusal
         try:

@@ -1,8 +1,7 @@
 """Turns unary requests into the operations that streams carry. Text fields become bytes here.
 
 Keys and values can be given as text, in separate fields beside the ones in bytes. The node that receives the
-call converts both into the same Operation. So text never reaches a log or another node, and older nodes,
-which do not know the text fields, can still take part.
+call converts both into the same Operation. So text never reaches a log or another node.
 
 These functions are pure, and raise only HoldfastError.
 """

@@ -18,14 +18,7 @@ from holdfast_node.access import changes
 from holdfast_node.access.authorizer import ANONYMOUS
 from holdfast_node.access.changes import Change
 from holdfast_node.access.identity import covers
-from holdfast_node.access.table import CONSUME, NAMESPACE, REVOKED, ROLE, TOKEN, USER, Rows
-from holdfast_node.feature_levels import (
-    ACCESS_LEVEL,
-    DEVICE_CREDENTIALS_LEVEL,
-    EARLIER_CERTIFICATES_LEVEL,
-    READERS_LEVEL,
-    REVOCATION_LEVEL,
-)
+from holdfast_node.access.table import NAMESPACE, REVOKED, ROLE, TOKEN, USER, Rows
 from holdfast_node.node.access_sync import SPREAD_S, AccessSync
 from holdfast_node.placement.commands import ChangeAccess
 from holdfast_node.requests.call import Call
@@ -55,16 +48,6 @@ _CHANGES: dict[str, Callable[[Change, Any], dict[str, Any]]] = {
 }
 
 
-def _level_of(key: str, row: bytes) -> int:
-    if key.startswith(TOKEN) and ((token := pb.ApiToken.FromString(row)).device or token.signs):
-        return DEVICE_CREDENTIALS_LEVEL  # an older node would grant all of the user's permissions
-    if key.startswith(REVOKED) and pb.Revocation.FromString(row).HasField("earlier_than"):
-        return EARLIER_CERTIFICATES_LEVEL
-    if key.startswith(ROLE) and any(each.permission == CONSUME for each in pb.Role.FromString(row).rights):
-        return READERS_LEVEL
-    return REVOCATION_LEVEL if key.startswith(REVOKED) else ACCESS_LEVEL
-
-
 class AccessWriter:
     """Changes the access table, on the placement leader. Hold `lock` from reading the table to `commit`."""
 
@@ -78,10 +61,6 @@ class AccessWriter:
 
     async def commit(self, leading: Leading, rows: Rows) -> int:
         """Commits rows to the access table and returns the resulting version, or raises HoldfastError."""
-        level = max(map(_level_of, rows, rows.values()), default=ACCESS_LEVEL)
-        if leading.state.level < level:
-            message = f"this needs feature level {level}: run `holdfast cluster upgrade --finalize`"
-            raise error(Reason.CONDITION_FAILED, message)
         version = leading.state.access.version
         if rows:
             await self.leader.propose(leading, ChangeAccess(version, tuple(rows.items())), dry_run=False)

@@ -19,7 +19,6 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.access.table import RESTORE, ROLE
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.config.addresses import is_loopback
-from holdfast_node.feature_levels import MIRRORS_LEVEL, RULES_LEVEL
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.joining import UNCONFIRMED
 from holdfast_node.node.node import NodeCore
@@ -232,10 +231,9 @@ class PlacementAdmin:
             raise error(Reason.CONDITION_FAILED, message, field=UNCONFIRMED)
         command = commands.JoinNode(
             placement_convert.address_of(request), request.incarnation, 0, request.http, request.zone,
-            labels_of(request.labels), request.weight, request.program_level if leading.state.level else 0,
-            request.peer_port,
+            labels_of(request.labels), request.weight, request.program_level, request.peer_port,
         )  # fmt: skip
-        if former := leading.state.at_address(command.address):  # here, so that all releases apply it alike
+        if former := leading.state.at_address(command.address):  # here, as the rules of `apply` are fixed
             zone, labels = command.zone or former.zone, command.labels or former.labels
             command = command._replace(zone=zone, labels=labels)
         if request.ids:
@@ -270,11 +268,6 @@ class PlacementAdmin:
             raise error(Reason.INVALID, too_old(request.program_level, state.level), field="program_level")
         if request.peer_port > PORT_MAX:
             raise messages.invalid("peer_port", f"may be {PORT_MAX}, is {request.peer_port}")
-        if request.peer_port and not state.level:
-            raise messages.invalid(
-                "peer_port",
-                "needs feature level 1: leave it out, or run `holdfast cluster upgrade --finalize`",
-            )
         _check_reachable(state, request)
         there, context = state.at_address(request.address), self._context
         if there is None or there.incarnation == request.incarnation:
@@ -367,10 +360,8 @@ class PlacementAdmin:
         )
 
     async def _create_namespace(self, leading: Leading, request: Any) -> Any:
-        namespace = placement_convert.requested_namespace(request.namespace, leading.state.level)
-        if leading.state.level >= MIRRORS_LEVEL:
-            namespace = namespace._replace(home=new_home())
-        if leading.state.level >= RULES_LEVEL and not namespace.eviction.evicts:
+        namespace = placement_convert.requested_namespace(request.namespace)._replace(home=new_home())
+        if not namespace.eviction.evicts:
             namespace = namespace._replace(device_rules=DeviceRules(is_adopted=True))  # it has no keys
         check_not_restoring(leading, namespace.name)
         command = new_namespace(
@@ -391,7 +382,7 @@ class PlacementAdmin:
         notes += _permissions_notes(leading, namespace.name)
         if not (request.dry_run or namespace.eviction.evicts):  # a new shard evicts until it has its policy
             remedy = f"run `holdfast namespace set {namespace.name} --noevict`"
-            notes += await confirm_settings(leading, namespace.name, self._context.now, remedy)
+            await confirm_settings(leading, namespace.name, self._context.now, remedy)
         elif not (request.dry_run or await self._gets_leaders(leading, namespace.name)):
             notes.append("Some of its shards have no leader yet")
         return pb.CreateNamespaceResponse(
@@ -420,12 +411,10 @@ class PlacementAdmin:
             request.strict_ttl if request.HasField("strict_ttl") else None,
             request.replicas if request.HasField("replicas") else None,
             placement_convert.limit_changes(request),
-            placement_convert.requested_eviction_policy(
-                request.eviction_policy, "eviction_policy", leading.state.level
-            ),
+            placement_convert.requested_eviction_policy(request.eviction_policy, "eviction_policy"),
             Consumer.of(request.set_consumer) if request.HasField("set_consumer") else None,
             request.drop_consumer or None,
-            leases=placement_convert.requested_leases(request, leading.state.level),
+            leases=request.leases if request.HasField("leases") else None,
             uncompressed=request.uncompressed if request.HasField("uncompressed") else None,
             indexed_paths=tuple(request.indexed_paths.paths) if request.HasField("indexed_paths") else None,
         )
@@ -449,7 +438,7 @@ class PlacementAdmin:
         if request.HasField("replicas"):
             notes += shortage_warnings(leading.state, leading.loads, leading.now_ms, answer.namespace)
         if _decides_eviction(command) and not request.dry_run:  # even without a change: it may be a retry
-            notes += await confirm_settings(leading, request.name, self._context.now)
+            await confirm_settings(leading, request.name, self._context.now)
         return pb.SetNamespaceResponse(
             namespace=message,
             explanation=". ".join([answer.explanation, *notes]),

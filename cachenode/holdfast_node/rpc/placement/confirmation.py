@@ -14,7 +14,6 @@ from typing import Final
 from holdfast.errors import Reason, error
 from holdfast.types import Outcome
 
-from holdfast_node.feature_levels import EVICTION_LEVEL
 from holdfast_node.placement.cluster import ids
 from holdfast_node.rpc.placement.leader import Leading
 
@@ -29,14 +28,12 @@ NAMED_MAX: Final = 8
 
 async def confirm_settings(
     leading: Leading, namespace: str, now: Callable[[], float], remedy: str = "retry the call"
-) -> list[str]:
+) -> None:
     """Waits until all shards of the namespace have confirmed its settings.
 
-    Raises HoldfastError with an unknown outcome if they have not done so shortly before the deadline. Returns
-    a warning if the namespace must not evict, and an unfinished upgrade leaves that in doubt.
+    Raises HoldfastError with an unknown outcome if they have not done so shortly before the deadline.
     """
-    state, epoch = leading.state, leading.state.epoch
-    has_epochs = state.level >= EVICTION_LEVEL  # a shard may confirm before it learns of a later level
+    epoch = leading.state.epoch
     call = leading.call
     until = call.deadline - min(MARGIN_MAX_S, (call.deadline - call.began) / 10)
     while (answers := leading.controller.ask_for_policy(namespace, epoch)).missing:
@@ -48,14 +45,6 @@ async def confirm_settings(
             )
             raise error(Reason.NO_QUORUM, message, outcome=Outcome.UNKNOWN)
         await asyncio.sleep(POLL_S)
-    space = state.namespaces.get(namespace)
-    if space is None or space.eviction.evicts or (has_epochs and not answers.unable):
-        return []
-    warning = (
-        "Warning: until the upgrade is finished, a node that has missed this change could make a shard evict."
-        f" After `holdfast cluster upgrade --finalize`, run `holdfast namespace set {namespace} --noevict`"
-    )
-    return [warning]
 
 
 def _shards(groups: list[int]) -> str:

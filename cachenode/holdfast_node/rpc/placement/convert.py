@@ -20,7 +20,6 @@ from holdfast_node.cache.policy import Consumer, Eviction
 from holdfast_node.cache.results import QueueStats
 from holdfast_node.config import ConfigError, check_grpc_address
 from holdfast_node.eviction.policies import DEFAULT, POLICIES
-from holdfast_node.feature_levels import EVICTION_LEVEL, LEASES_LEVEL
 from holdfast_node.namespace_limits import Limits, present_limits
 from holdfast_node.placement.admin_plans import AdminPlanner
 from holdfast_node.placement.cluster import (
@@ -53,7 +52,7 @@ def refusal(refused: Refusal) -> HoldfastError:
 
 
 def convert_text(request: Any) -> None:
-    """Converts text fields to bytes, because older nodes do not know the text fields. Raises INVALID."""
+    """Converts text fields to bytes, in place. Raises INVALID."""
     if isinstance(request, pb.SplitShardRequest):
         if request.WhichOneof("where") == "key_text":
             request.key = request.key_text.encode()
@@ -180,8 +179,8 @@ def cordon_until(request: pb.SetNodeRequest, now_ms: int) -> int | None:
 # ---- namespaces ----------------------------------------------------------------------------------------
 
 
-def requested_namespace(message: pb.Namespace, level: int = 0) -> Namespace:
-    """Converts a requested namespace for a cluster at this feature level, or raises HoldfastError."""
+def requested_namespace(message: pb.Namespace) -> Namespace:
+    """Converts a requested namespace, or raises HoldfastError."""
     if len(message.unit_separator) > 1:
         raise messages.invalid("namespace.unit_separator", "is one byte, or empty for '/'")
     defaults = Namespace(message.name)
@@ -195,7 +194,7 @@ def requested_namespace(message: pb.Namespace, level: int = 0) -> Namespace:
         message.unit_separator or defaults.unit_separator,
         message.hashed,
         Limits(**_limits_set(message.limits, "namespace.limits")),
-        requested_eviction_policy(message.eviction_policy, "namespace.eviction_policy", level) or "",
+        requested_eviction_policy(message.eviction_policy, "namespace.eviction_policy") or "",
         leases=message.leases,
         uncompressed=message.uncompressed,
         indexed_paths=tuple(message.indexed_paths),
@@ -225,7 +224,7 @@ def limit_changes(request: pb.SetNamespaceRequest) -> dict[str, int] | None:
     return changes or None
 
 
-def requested_eviction_policy(name: str, field: str, level: int) -> str | None:
+def requested_eviction_policy(name: str, field: str) -> str | None:
     """Returns the stored name of an eviction policy ('' for CLOCK), or None for no change.
 
     Raises INVALID for an unknown name.
@@ -234,18 +233,9 @@ def requested_eviction_policy(name: str, field: str, level: int) -> str | None:
         return name
     if name not in ("", "clock", "default"):
         raise messages.invalid(field, f"{name[:80]!r} is none of default, clock, {', '.join(POLICIES)}")
-    if not name or level < EVICTION_LEVEL:  # below it there is only CLOCK
+    if not name:
         return None
     return DEFAULT if name == "default" else ""
-
-
-def requested_leases(request: pb.SetNamespaceRequest, level: int) -> bool | None:
-    """Returns the requested setting for leases, or None for no change.
-
-    Below their feature level, there are no leases to switch off.
-    """
-    is_requested = request.HasField("leases") and (request.leases or level >= LEASES_LEVEL)
-    return request.leases if is_requested else None
 
 
 def requested_eviction(number: int, field: str) -> Eviction | None:
@@ -261,7 +251,6 @@ def namespace_message(
 ) -> pb.Namespace:
     """Converts a namespace to its message, with sizes from the latest reports of its shards' leaders."""
     known = [loads[shard.group] for shard in shards if shard.group in loads]
-    is_measured = all(load.memory_bytes or not load.keys for load in known)
     return write(
         pb.Namespace,
         namespace,
@@ -270,7 +259,7 @@ def namespace_message(
         shards=len(shards),
         keys=sum(load.keys for load in known),
         bytes=sum(load.bytes for load in known),
-        memory_bytes=sum(load.memory_bytes for load in known) if is_measured else 0,
+        memory_bytes=sum(load.memory_bytes for load in known),
         uncounted_shards=len(shards) - len(known),
     )
 

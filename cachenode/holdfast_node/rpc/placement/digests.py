@@ -29,13 +29,6 @@ BACKGROUND_REST_FACTOR = 9
 """The ratio of pauses to work if no caller is waiting. Slices then have their usual short length."""
 INDEX_WAIT_S = 1.0
 """How long a replica waits for the requested index before it uses the one that it has applied."""
-POLL_S = 1.0
-"""A client of release 0.1 that repeats its request within this time is polling for digests."""
-POLLED_LAG_MAX = 1000
-"""The most log entries by which a polled digest may be behind its replica.
-
-An older digest comes with the stats of its index, which would look like replication lag.
-"""
 
 
 class DigestComputer:
@@ -112,54 +105,3 @@ def _drop(freeze: asyncio.Future[Frozen | None]) -> None:
         frozen = freeze.result()
         if frozen is not None:
             frozen[1].release()
-
-
-class PolledDigests:
-    """Computes and caches replica digests for the `cluster check` command of release 0.1.
-
-    That command polls ListReplicas without asking for digests and compares those it receives. The other
-    commands of that release send the same request once. So the second request within POLL_S starts the
-    computation in the background, and answers contain what is ready.
-    """
-
-    def __init__(self, computer: DigestComputer) -> None:
-        self._computer = computer
-        self._requested_at = 0.0
-        self._ready: dict[int, tuple[int, str]] = {}  # group -> index, digest
-        self._task: asyncio.Task[None] | None = None
-
-    def add(self, replicas: Sequence[tuple[pb.ReplicaStatus, Callable[[], Image | PlacementImage]]]) -> None:
-        """Adds cached digests to replica statuses, and computes missing ones if the client is polling.
-
-        `replicas` pairs each replica's status with a function that freezes its state.
-        """
-        now = system.monotonic()
-        is_polling = now - self._requested_at < POLL_S
-        self._requested_at = now
-        if not is_polling:
-            for ended in self._ready.keys() - {message.shard.group for message, _ in replicas}:
-                del self._ready[ended]
-        if is_polling and (self._task is None or self._task.done()):
-            outdated = [
-                (message.shard.group, message.applied_index, freeze())
-                for message, freeze in replicas
-                if self._ready.get(message.shard.group, (0, ""))[0] != message.applied_index
-            ]
-            if outdated:
-                self._task = asyncio.create_task(self._compute(outdated))
-        for message, _ in replicas:
-            index, digest = self._ready.get(message.shard.group, (0, ""))
-            if digest and message.applied_index - index <= POLLED_LAG_MAX:
-                set_digest(message, index, digest)
-
-    async def _compute(self, frozen: Sequence[tuple[int, int, Image | PlacementImage]]) -> None:
-        try:
-            for group, index, image in frozen:
-                if digest := await self._computer.compute(image, self._is_wanted):
-                    self._ready[group] = (index, digest)
-        finally:
-            for _, _, image in frozen:
-                image.release()
-
-    def _is_wanted(self) -> bool:
-        return system.monotonic() - self._requested_at < 2 * POLL_S

@@ -26,7 +26,7 @@ from holdfast._shared.any_node import call_any
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import Policy, is_transient
-from holdfast.errors import HoldfastError, MethodNotSupportedError, Reason, error
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast_raft.errors import Busy, DiskFull, NoQuorum, NotLeader, RaftError, Stopped, Superseded, Unknown
 
@@ -79,22 +79,14 @@ class LeaderCalls:
         self._core = core
         self._forwarder = forwarder
 
-    def handler(self, act: LeaderAction, if_unknown: Callable[[], Any] | None = None) -> Handler:
-        """Returns a handler that runs `act` on the placement leader.
-
-        `if_unknown` answers locally if the leader's version lacks the method.
-        """
+    def handler(self, act: LeaderAction) -> Handler:
+        """Returns a handler that runs `act` on the placement leader."""
 
         async def handle(message: Any, call: Call) -> Any:
             placement_convert.convert_text(message)
             if rpc_of(message).name in _NAMING and has_token(message.SerializeToString().decode("latin-1")):
                 raise error(Reason.INVALID, "the request contains an API token, which other users would see")
-            try:
-                return await self.at_leader(act, message, call)
-            except MethodNotSupportedError:
-                if if_unknown is None:
-                    raise
-            return if_unknown()
+            return await self.at_leader(act, message, call)
 
         return handle
 

@@ -28,7 +28,7 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.rpc.placement.admin import PlacementAdmin
-from holdfast_node.rpc.placement.digests import DigestComputer, PolledDigests, set_digest
+from holdfast_node.rpc.placement.digests import DigestComputer, set_digest
 from holdfast_node.rpc.placement.leader import LeaderCalls
 from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.rpc.placement.upgrade import UpgradeCalls
@@ -80,7 +80,6 @@ class PlacementService:
         self._usage = UsageCalls(context, core, forwarder)
         self._digests = DigestComputer(self._has_capacity_for_images)
         self._background_digests = DigestComputer(self._has_capacity_for_images, background=True)
-        self._polled_digests = PolledDigests(self._digests)
 
     def _has_capacity_for_images(self) -> bool:
         memory = self._core.agent.memory
@@ -228,31 +227,21 @@ class PlacementService:
         statuses = (
             (_replica_message(shard.stats(), group), shard) for shard, group in self._shards_here(groups)
         )
-        if request.digests == pb.ListReplicasRequest.DIGESTS_UNSPECIFIED:
-            shards = list(statuses)  # immediately, because a polled digest must be of the index in its status
-        else:
-            shards = await collect_in_slices(statuses)
-            shards = [(message, shard) for message, shard in shards if self._is_here(shard)]
+        shards = await collect_in_slices(statuses)
+        shards = [(message, shard) for message, shard in shards if self._is_here(shard)]
         placement = [
             (_status_message(replica.entry._replace(leader=group.leader or 0), group.status()), replica)
             for replica, group in self._core.placement_here()
             if not groups or replica.entry.group in groups
         ]
-        running = [(message, shard) for message, shard in shards if not message.stopped_because]
-        running_placement = [(message, own) for message, own in placement if not message.stopped_because]
         if request.digests == pb.ListReplicasRequest.DIGESTS_INCLUDED:
+            running = [(message, shard) for message, shard in shards if not message.stopped_because]
+            running_placement = [(message, own) for message, own in placement if not message.stopped_because]
             computer = self._background_digests if request.background else self._digests
             images = [(message, own.state.freeze()) for message, own in running_placement]
             for message, image in images:
                 set_digest(message, message.applied_index, await computer.compute(image))
             await computer.add(running, request.digest_at)
-        elif request.digests == pb.ListReplicasRequest.DIGESTS_UNSPECIFIED:
-            self._polled_digests.add(
-                [
-                    *((message, shard.state.freeze) for message, shard in running),
-                    *((message, own.state.freeze) for message, own in running_placement),
-                ]
-            )
         return pb.ListReplicasResponse(
             node=self._context.node,
             replicas=[message for message, _ in shards],

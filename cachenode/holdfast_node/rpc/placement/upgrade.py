@@ -51,36 +51,27 @@ class UpgradeCalls:
         self._core = core
         self._leader = leader
         self._nodes = nodes
-        self._finalize_once = leader.handler(self._finalize, self._refuse)
+        self._finalize_once = leader.handler(self._finalize)
 
     def handlers(self) -> dict[str, Handler]:
         """Returns the handlers by method name."""
         return {
-            "GetUpgrade": self._leader.handler(self._get, self._get_without_leader),
+            "GetUpgrade": self._leader.handler(self._get),
             "FinalizeUpgrade": self._finalize_at_any_leader,
         }
 
     async def _get(self, leading: Leading, _: Any) -> pb.GetUpgradeResponse:
         return pb.GetUpgradeResponse(upgrade=self._status(leading))
 
-    def _get_without_leader(self) -> pb.GetUpgradeResponse:
-        return pb.GetUpgradeResponse(upgrade=self._status(None))
-
-    def _refuse(self) -> None:
-        raise _not_yet(self._status(None).waits_for or ["the placement leader runs an older version"])
-
-    def _status(self, leading: Leading | None) -> pb.Upgrade:
-        """Describes the state of the upgrade.
-
-        `leading` is None if the placement leader runs release 0.1.0, which has no feature levels.
-        """
-        active = leading.state.level if leading is not None else 0
-        reports = {n: last.report for n, last in leading.controller.last_reports.items()} if leading else {}
+    def _status(self, leading: Leading) -> pb.Upgrade:
+        """Describes the state of the upgrade."""
+        active = leading.state.level
+        reports = {node: last.report for node, last in leading.controller.last_reports.items()}
         nodes = [
             pb.UpgradeNode(
                 id=view.id,
                 address=view.address,
-                up=view.is_up and not (leading and leading.loads.node(view.id).down_ms),
+                up=view.is_up and not leading.loads.node(view.id).down_ms,
                 version=view.version,
                 program_level=view.program_level,
                 stored_level=reports[view.id].stored_level if view.id in reports else None,
@@ -95,7 +86,7 @@ class UpgradeCalls:
             brings=[text for level, texts in FEATURES.items() if level > active for text in texts],
             waits_for=_obstacles(nodes, target, full) if target > active else (),
             nodes=nodes,
-            groups_behind=_groups_behind(leading) if leading is not None and active else (),
+            groups_behind=_groups_behind(leading),
             incarnation=self._context.incarnation,
         )
 

@@ -103,7 +103,7 @@ class UsageCalls:
 
 def _stats_of(reply: NodeReply) -> Any:
     if reply.answer is None:
-        return pb.NodeFigures(node=reply.node, problem=reply.why_missing("these statistics"))
+        return pb.NodeFigures(node=reply.node, problem=reply.why_missing())
     return reply.answer.nodes[0]
 
 

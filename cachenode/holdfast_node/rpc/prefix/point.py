@@ -31,7 +31,7 @@ Position = tuple[int, int]
 """A group, and the last of its revisions that was sent."""
 Parts = Sequence[tuple[KeyRange, Position | None]]
 """Ranges of places, each with its position, or with None if its snapshot is incomplete."""
-_NOWHERE: Final = (0, 0)  # no group has this id, so older releases answer COMPACTED
+_NOWHERE: Final = (0, 0)  # no group has this id
 
 
 class Subject(NamedTuple):

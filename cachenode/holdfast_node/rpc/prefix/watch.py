@@ -31,7 +31,6 @@ from holdfast.v1 import types_pb2
 
 from holdfast_node import limits
 from holdfast_node.cache.op import SCAN, Op
-from holdfast_node.feature_levels import PROBES_LEVEL
 from holdfast_node.requests.call import Call, Code
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.events import NOTHING_SEEN, Events, Seen
@@ -106,8 +105,6 @@ class PrefixWatch:
         if request.partial_snapshots and not request.or_snapshot:
             raise invalid("partial_snapshots", "needs or_snapshot")
         self._check_permissions()
-        if context.feature_level < PROBES_LEVEL:
-            raise invalid("method", "needs a finished upgrade: `holdfast cluster upgrade` explains how")
         self._choose_topic()
         self._feed: Feed | None = None  # None before a watch from now begins, and after the call ends
         self._is_own = False

@@ -28,7 +28,7 @@ from holdfast_node.status.events import files
 from holdfast_node.status.events.event_list import Event, EventList
 from holdfast_node.status.events.samples import Ring
 
-log = logging.getLogger("holdfast_node.status.events.diary")  # Log filters rely on the released name.
+log = logging.getLogger(__name__)
 
 CRASHES_MANY, CRASHES_MS = 3, 3_600_000
 """How many crashes within what time raise a finding, as in the alert HoldfastNodeKeepsCrashing."""

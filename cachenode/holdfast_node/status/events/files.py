@@ -4,7 +4,7 @@
     samples   the same with a ListSamplesResponse
     running   empty; it exists from the start of a process to its orderly end. Its time is set each second.
 
-Nothing depends on them, and earlier releases ignore them. A write that fails is retried with the next one,
+Nothing depends on them. A write that fails is retried with the next one,
 and one that hangs holds only this thread. Removing a file needs no space, so a stop on a full disk is not
 taken for a crash.
 """

@@ -15,7 +15,6 @@ from holdfast._shared.hosts import is_named
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.protocol.arguments import checked_namespace
 from holdfast._shared.status.problems import Problem
-from holdfast.errors import MethodNotSupportedError
 from holdfast.v1 import cluster_pb2 as pb
 
 from holdfast_node.access.permissions import Grants
@@ -134,7 +133,7 @@ class EventsService:
             asyncio.get_running_loop().call_later(shared_s, self._forget)
 
     def _add_addresses(self, events: list[Event]) -> None:
-        """Fills in the addresses of events that are very new, merged, or from an earlier release."""
+        """Fills in the addresses of events that are very new, merged, or stored without one."""
         known = {event.node: event.address for event in events if event.address}
         known |= {node.id: node.address for node in self._core.addresses.nodes()}
         for event in events:
@@ -197,8 +196,6 @@ class EventsService:
         for reply in await ask_nodes(self._context, self._forwarder, peers, request, ANSWER_S, caller=None):
             if reply.answer is not None:
                 answers[reply.node] = reply.answer
-            elif isinstance(reply.problem, MethodNotSupportedError):
-                missing[reply.node] = "runs an earlier release, which keeps none"
             else:
                 missing[reply.node] = why_silent(reply.problem)
         return answers, missing

@@ -7,7 +7,6 @@ from typing import Any
 
 from holdfast.errors import Reason
 from holdfast_node.cache.encoding.operations import decode_operation
-from holdfast_node.feature_levels import LIMITS_LEVEL
 from holdfast_node.placement.cluster import PlannerRule
 from holdfast_node.placement.commands import SetPlanning, StartPlan
 from holdfast_node.placement.plan import Kind, Part, Shape
@@ -24,7 +23,7 @@ class Limited(Cores):
     """A cluster with one limited namespace. Each shard is named by the letter with which its keys start."""
 
     def __init__(self, splits: tuple[str, ...] = CUTS, **space: Any) -> None:
-        super().__init__(placement=True, splits=splits, level=LIMITS_LEVEL, **space)
+        super().__init__(placement=True, splits=splits, **space)
         self.ask(SetPlanning(pause=tuple(PlannerRule)))
         self.written = 0
         self.results: list[Any] = []
