@@ -241,7 +241,7 @@ def test_a_leader_checks_the_certificate_of_a_forwarded_call(cluster, path):
         stub = CacheStub(channel)
         assert forward("admin:", f"{version - 1} {other}") == ""
         assert "the certificate is revoked" in forward("admin:", f"{version - 1} {other},{key}")
-        assert "of the permissions" in forward("admin:", ""), "an earlier release, which has not polled"
         if path == "frame":  # what a service has checked, such as the call of a device
             assert forward("(node)::cleared", f"{version}") == ""
+            assert "version 0 of the permissions" in forward("(node)::cleared", "")
             assert f"version {version - 1} of the permissions" in forward("(node)::cleared", f"{version - 1}")

@@ -15,7 +15,6 @@ import hmac
 import math
 import re
 import time
-from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared import system
@@ -117,8 +116,6 @@ class Authorizer:
             again.
         listeners: Callbacks that run when permissions may have changed, including through the passage of
             time.
-        version_of: Returns the table version of the node with the given proof, or None if this node cannot
-            learn it.
     """
 
     def __init__(self, table: AccessTable | None, audit: AuditLog | None = None) -> None:
@@ -129,7 +126,6 @@ class Authorizer:
         self.trusted_until = math.inf
         self._has_settled = asyncio.Event()
         self.listeners = Listeners()
-        self.version_of: Callable[[bytes], int | None] = lambda _: None
         self.revoked = Revoked()
         self.revoked_version = 0
         self._use(AccessTable())

@@ -268,7 +268,7 @@ class DevicesService:
                 del under_way[name]
             done(outcome, origin)
 
-        self._write(method, repeats.spec_of(request, ticket.call, self._context), ticket.call, finish)
+        self._write(method, repeats.spec_of(request, ticket.call), ticket.call, finish)
         self._followers += is_follower
         under_way[name] += 1
 

@@ -234,15 +234,6 @@ class AccessSync:
 
     # ---- for other nodes ----
 
-    def version_of(self, node: int) -> int | None:
-        """Returns the table version that a member last reported, or None if it does not poll this node.
-
-        A `node` of 0 stands for an unknown node.
-        """
-        if node and self._core.node not in self._core.addresses.placement:
-            return None
-        return self._polls.get(node, _NO_POLL).version
-
     def _tell_others(self, sender: int, update: AccessUpdate) -> None:
         """Relays an access table update to the other nodes.
 

@@ -23,7 +23,6 @@ class CallerReview:
 
     def __init__(
         self,
-        node: int,
         own_proof: bytes,
         *,
         addresses: AddressBook,
@@ -32,21 +31,16 @@ class CallerReview:
         transport: TcpTransport,
         server: Server,
     ) -> None:
-        self._node = node
         self._own_proof = own_proof
         self._addresses = addresses
         self._authorizer = authorizer
         self._tls = tls
         self._transport = transport
         self._server = server
-        self._nodes_by_proof: dict[bytes, int] = {}
+        self._proofs: set[bytes] = set()
 
     def is_node_proof(self, proof: bytes) -> bool:
-        return proof in self._nodes_by_proof
-
-    def node_of(self, proof: bytes) -> int:
-        """Returns the member whose secret has the hash `proof`, or 0 if there is none."""
-        return self._nodes_by_proof.get(proof, 0)
+        return proof in self._proofs
 
     def review_soon(self) -> None:
         """Schedules a recheck of open connections, deferred because the Raft driver may be running."""
@@ -75,10 +69,10 @@ class CallerReview:
 
     def _update_proofs(self, members: dict[int, str]) -> set[bytes]:
         """Reloads the hashes of the members' secrets, and returns those that are no longer valid."""
-        current = {self._own_proof: self._node}
+        current = {self._own_proof}
         for member in members:
             if (hello := self._transport.last_hello(member)) is not None:
-                current[hello.call_proof] = hello.node
-        ended = self._nodes_by_proof.keys() - current.keys()
-        self._nodes_by_proof = current
+                current.add(hello.call_proof)
+        ended = self._proofs - current
+        self._proofs = current
         return ended

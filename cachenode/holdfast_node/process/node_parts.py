@@ -296,7 +296,6 @@ class NodeParts:
 
     def _follow_callers(self) -> None:
         self._callers = CallerReview(
-            self.config.node,
             self._forwarder.proof,
             addresses=self._core.addresses,
             authorizer=self._authorizer,
@@ -305,7 +304,6 @@ class NodeParts:
             server=self._server,
         )
         self._context.is_node_proof = self._callers.is_node_proof
-        self._authorizer.version_of = lambda proof: self._access_sync.version_of(self._callers.node_of(proof))
         self._authorizer.listeners.add(self._callers.review_soon)
         self._core.metadata_listeners.add(self._callers.review_soon)
         self._callers.review()

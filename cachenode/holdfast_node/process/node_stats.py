@@ -34,7 +34,7 @@ from holdfast_node.cache.policy import Role as MirrorRole
 from holdfast_node.cache.results import QueueStats
 from holdfast_node.cache.state import State
 from holdfast_node.config import Config
-from holdfast_node.feature_levels import ACCESS_LEVEL, LEVEL_MAX
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.jobs.listing import job_samples
 from holdfast_node.monitoring import memory
 from holdfast_node.monitoring.health import NodeCondition, ReplicaCondition
@@ -382,7 +382,7 @@ class NodeStats:
         core = self._core
         if (group := self._driver.groups.get(core.addresses.placement_group)) is not None:
             return group.has_quorum()
-        return self._authorizer.hears_leader if core.level >= ACCESS_LEVEL else self._is_in_cluster()
+        return self._authorizer.hears_leader
 
     async def caught_up(self, progress: StartProgress) -> None:
         """Waits until every replica has applied the entries known to be committed at its start.

@@ -171,27 +171,20 @@ class Caller:
         other.claim = _forwarded(forwarded_for.removesuffix(_CLEARED), evidence)
         other._is_cleared = forwarded_for.endswith(_CLEARED) and forwarded_for.count(":") == 2
         other._evidence = evidence
-        other.check_forwarder()
+        if other._is_cleared:
+            other._check_forwarder()
         return other
 
-    def check_forwarder(self) -> None:
-        """Raises STOPPED if the forwarding node used outdated permissions for a check we cannot repeat.
+    def _check_forwarder(self) -> None:
+        """Raises STOPPED if a service of the forwarding node cleared the caller with outdated permissions.
 
-        This node cannot repeat the checks of a service, nor the check of the certificate if the forwarding
-        node runs release 0.3.0 or earlier.
+        This node repeats all other checks, including that of the certificate, but cannot repeat a service's.
         """
-        authorizer, version = self._authorizer, self._evidence.partition(" ")[0]
-        if self._is_cleared:
-            needed = authorizer.needed_version
-        else:
-            needed = 0 if version or self.claim.name in (NODE, LOCAL) else authorizer.revoked_version
-        if not needed:
-            return
-        is_told = version.isdecimal() and len(version) <= _VERSION_DIGITS_MAX
-        used = (
-            int(version) if is_told else authorizer.version_of(proof_of(self._credentials.node_secret or ""))
-        )
-        if used is not None and used < needed:
+        version = self._evidence.partition(" ")[0]
+        is_valid = version.isdecimal() and len(version) <= _VERSION_DIGITS_MAX
+        used = int(version) if is_valid else 0
+        needed = self._authorizer.needed_version
+        if used < needed:
             message = (
                 f"the forwarding node has version {used} of the permissions, not {needed}: try another node"
             )

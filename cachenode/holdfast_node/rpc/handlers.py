@@ -174,8 +174,6 @@ class Handlers:
                 self._check_majority()
             if self._authorizer.is_in_doubt() and self._needs_sure_permissions(method, call):
                 await self._authorizer.settled()
-            if call.is_forwarded and self._authorizer.revoked and call.caller.is_node:
-                call.caller.check_forwarder()
             if method.is_quick:
                 await self._start_when_formed(method, data, call)
                 return

@@ -18,7 +18,6 @@ class Node:
         self.peer_checks = 0
         self.reviews: list[set[bytes]] = []  # of the clients' connections: the proofs that have ended
         self.callers = CallerReview(
-            1,
             b"own",
             addresses=self,
             authorizer=self.authorizer,
@@ -42,7 +41,7 @@ def test_only_the_own_proof_and_those_of_members_count():
     node.hellos[4] = SimpleNamespace(node=4, call_proof=b"four")
     node.callers.review()
 
-    assert [node.callers.node_of(proof) for proof in (b"own", b"two", b"four")] == [1, 2, 0]
+    assert node.callers.is_node_proof(b"own")
     assert node.callers.is_node_proof(b"two")
     assert not node.callers.is_node_proof(b"four")
 
@@ -62,7 +61,7 @@ def test_a_restart_ends_the_proof_of_the_earlier_process():
     node.callers.review()
 
     assert node.reviews == [{b"two"}]
-    assert node.callers.node_of(b"two again") == 2
+    assert node.callers.is_node_proof(b"two again")
 
 
 def test_a_revoked_key_reaches_the_connections_of_peers_and_clients_once():
