@@ -1,6 +1,6 @@
 """Calls one node through the generated stubs, as a program without the SDK does.
 
-`ASK_HERE` forbids the node to forward a call, so that the node itself must answer.
+`ASK_HERE` forbids the node to forward a call for the placement leader, so that the node itself answers.
 """
 
 from __future__ import annotations

@@ -283,11 +283,7 @@ def test_a_full_audit_disk_refuses_what_it_cannot_record(tmp_path):
         cluster.run("put k v")
 
 
-def test_rights_need_tls_and_their_feature_level(tmp_path):
-    """Each refusal names the next step."""
-    with running(tmp_path, nodes=1, extra="initial_level = 1") as cluster:
-        assert "--finalize" in command(cluster, "user create ann", 3)["error"]
-        assert "feature level 4" in command(cluster, "namespace set default --max-keys 9", 3)["error"]
-        command(cluster, "cluster upgrade --finalize")
+def test_rights_need_tls(tmp_path):
+    with running(tmp_path, nodes=1) as cluster:
         command(cluster, "user create ann")
         assert "accepts plaintext" in command(cluster, "auth enable", 3)["error"]

@@ -16,7 +16,7 @@ from holdfast_node import limits
 from holdfast_raft.wal.records import HEAD, HEADER_BYTES
 
 from tests.integration.command_line import Holdfast
-from tests.integration.direct import ASK_HERE, Node, RawStream, error_of, text_key
+from tests.integration.direct import Node, RawStream, error_of, text_key
 from tests.integration.process_cluster import (
     FIRST_GROUP,
     NodeProcess,
@@ -253,13 +253,12 @@ def test_an_invalid_token_is_refused(node: Node, stream: RawStream) -> None:
 
 
 def test_an_invalid_unary_call_is_refused_by_any_node(node: Node) -> None:
-    """It gets INVALID_ARGUMENT with the typed error, whether or not the node would forward it."""
-    for metadata in ((), ASK_HERE):
-        with pytest.raises(grpc.RpcError) as refusal:
-            node.cache.Put(pb.PutRequest(key=text_key("k"), put=pb.Put(ttl_ms=1)), metadata=metadata)
-        assert refusal.value.code() is grpc.StatusCode.INVALID_ARGUMENT
-        problem = error_of(refusal.value)
-        assert (problem.reason, problem.field) == (R.REASON_INVALID, "put.ttl_ms")
+    """It gets INVALID_ARGUMENT with the typed error."""
+    with pytest.raises(grpc.RpcError) as refusal:
+        node.cache.Put(pb.PutRequest(key=text_key("k"), put=pb.Put(ttl_ms=1)))
+    assert refusal.value.code() is grpc.StatusCode.INVALID_ARGUMENT
+    problem = error_of(refusal.value)
+    assert (problem.reason, problem.field) == (R.REASON_INVALID, "put.ttl_ms")
     with pytest.raises(grpc.RpcError) as refusal:
         node.cache.Get(pb.GetRequest())
     assert error_of(refusal.value).field == "key"

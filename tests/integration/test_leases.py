@@ -97,17 +97,10 @@ def test_leases_outlast_a_recovery_and_a_restore(tmp_path) -> None:
             eventually(lambda: client.get("k").served.by_lease, "a lease in the restored namespace")
 
 
-def test_leases_are_refused_until_the_upgrade_is_finalized(tmp_path) -> None:
-    """A node of an earlier release would forget its promises. Switching them off is no error."""
-    with running(tmp_path, nodes=1, extra="initial_level = 4") as cluster:
+def test_the_command_line_switches_leases(tmp_path) -> None:
+    with running(tmp_path, nodes=1) as cluster:
         command = Holdfast(cluster.endpoints)
-        for asked in (("set", "default"), ("create", "cache")):
-            refused = command("namespace", *asked, "--leases")
-            assert refused.status
-            assert "need feature level 5, and the cluster has 4" in refused.err
         assert command.json("namespace", "set", "default", "--no-leases")["leases"] is False
-        assert "leases" in command("cluster", "upgrade").err
-        eventually(lambda: not command("cluster", "upgrade", "--finalize").status, "the finalization")
         command.json("namespace", "set", "default", "--leases")
         eventually(lambda: is_by_lease(cluster.nodes[1]), "a read by a lease")
         assert command.json("namespace", "create", "cache", "--leases")["leases"] is True

@@ -22,7 +22,7 @@ from holdfast.v1.devices_pb2_grpc import DevicesStub
 from holdfast.v1.mirrors_pb2_grpc import MirrorsStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 
-from tests.integration.direct import ASK_HERE, SESSION_ID_BYTES, text_key
+from tests.integration.direct import SESSION_ID_BYTES, text_key
 from tests.virtual.world import until
 
 
@@ -132,12 +132,9 @@ class Stubs:
         put = pb.Put(value=value.encode(), **fields)
         return await self.cache.Put(pb.PutRequest(key=text_key(key, namespace), put=put))
 
-    async def get(
-        self, key: str, *, namespace: str = "", ask_here: bool = False, token=None, **fields
-    ) -> pb.GetResponse:
-        """ask_here: the node must not forward the call."""
+    async def get(self, key: str, *, namespace: str = "", token=None, **fields) -> pb.GetResponse:
         request = pb.GetRequest(key=text_key(key, namespace), get=pb.Get(**fields), token=token)
-        return await self.cache.Get(request, metadata=ASK_HERE if ask_here else ())
+        return await self.cache.Get(request)
 
     async def session(self) -> Session:
         """Opens Cache.Stream with a new session."""

@@ -24,7 +24,8 @@ async def lead_by_lease(cluster, number):
     await cluster.lead(number)
 
     async def has_lease():
-        return (await cluster.stubs(number).get("k", ask_here=True)).header.by_lease
+        header = (await cluster.stubs(number).get("k")).header
+        return header.by_lease and header.node == number
 
     await until(has_lease, f"node {number} has a lease")
 
@@ -85,7 +86,7 @@ async def test_a_leader_that_was_frozen_serves_no_old_value(cluster):
     with paused(cluster.nodes[1]):
         cluster.links.cut(between([1], [2, 3]))
         await client.put("k", "new")
-        read = asyncio.create_task(cluster.stubs(1).get("k", ask_here=True))
+        read = asyncio.create_task(cluster.stubs(1).get("k"))
         await asyncio.sleep(0.1)  # the read waits in its socket
 
     assert await error_of(read)

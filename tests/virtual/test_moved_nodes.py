@@ -10,7 +10,6 @@ from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.placement import node_messages
 
 from tests.virtual.scenarios import with_cluster
-from tests.virtual.stubs import error_of
 from tests.virtual.world import until
 
 pytestmark = pytest.mark.slow
@@ -82,7 +81,10 @@ async def test_followers_name_a_moved_leader_by_its_new_address(cluster):
     await cluster.lead(1)
     await cluster.verify()
 
-    assert (await error_of(cluster.stubs(2).get("k", ask_here=True))).leader == cluster.nodes[1].address
+    session = await cluster.stubs(2).session()
+    (refused,) = await session.ask([session.operation(b"k", put={"value": b"1"})])
+
+    assert refused.error.leader == cluster.nodes[1].address
 
 
 @pytest.mark.parametrize(

@@ -30,10 +30,10 @@ async def test_a_suspended_leader_returns_no_stale_read(cluster, is_cut_off):
     stubs = cluster.stubs(old.number)
     await stubs.put("k", "old")
 
-    async def read(*, ask_here):
+    async def read():
         """Returns the value, or None if the read was refused."""
         try:
-            return (await stubs.get("k", ask_here=ask_here, level=types_pb2.LEVEL_LINEARIZABLE)).item.value
+            return (await stubs.get("k", level=types_pb2.LEVEL_LINEARIZABLE)).item.value
         except grpc.RpcError as failure:
             if error_in(failure).reason not in HONEST:
                 raise
@@ -43,13 +43,13 @@ async def test_a_suspended_leader_returns_no_stale_read(cluster, is_cut_off):
         if is_cut_off:
             cluster.links.cut(between([old.number], cluster.nodes.keys() - {old.number}))
         await client.put("k", "new")
-        reads = asyncio.gather(*(read(ask_here=number % 2 == 0) for number in range(READS)))
+        reads = asyncio.gather(*(read() for _ in range(READS)))
         await asyncio.sleep(0.1)
 
     assert set(await reads) <= {b"new", None}
     cluster.links.heal()
     await cluster.all_ready()
-    assert await read(ask_here=False) == b"new"
+    assert await read() == b"new"
     await cluster.verify()
 
 

@@ -10,9 +10,7 @@ from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2
 
-from tests.integration.direct import ASK_HERE, text_key
 from tests.virtual.scenarios import with_cluster
-from tests.virtual.stubs import error_of
 
 pytestmark = pytest.mark.slow
 
@@ -47,16 +45,14 @@ async def test_every_node_has_the_map_and_reaches_every_key(cluster):
 
 @with_cluster()
 async def test_a_node_that_does_not_lead_names_the_leader(cluster):
-    """It refuses a write on the stream, and in a unary call that must not be forwarded."""
+    """It refuses a write on the stream."""
     leader = cluster.nodes[await cluster.leader()]
     follower = cluster.stubs(await cluster.follower())
     session = await follower.session()
 
-    unary = await error_of(follower.cache.Put(pb.PutRequest(key=text_key("a")), metadata=ASK_HERE))
     (streamed,) = await session.ask([session.operation(b"a", put=pb.Put(value=b"1"))])
 
-    for problem in (unary, streamed.error):
-        assert (problem.reason, problem.leader) == (types_pb2.REASON_NOT_LEADER, leader.address)
+    assert (streamed.error.reason, streamed.error.leader) == (types_pb2.REASON_NOT_LEADER, leader.address)
 
 
 @with_cluster(splits=SPLITS)
@@ -127,8 +123,8 @@ async def test_a_replica_behind_the_log_catches_up_by_a_snapshot(cluster):
     await cluster.start()
     await cluster.verify()
     assert (await replica_on(down.number)).snapshot_index >= far_index, "it came by a snapshot"
-    found = await cluster.stubs(down.number).get("first", ask_here=True, level=types_pb2.LEVEL_ANY)
-    assert found.item.value == b"1"
+    found = await cluster.stubs(down.number).get("first", level=types_pb2.LEVEL_ANY)
+    assert (found.header.node, found.item.value) == (down.number, b"1")
     down.kill()
     await cluster.start()
     await cluster.verify()

@@ -81,8 +81,8 @@ async def test_attempts_at_the_same_time_take_effect_once(cluster):
 
 
 @with_cluster(1)
-async def test_an_idempotency_key_that_cannot_be_honoured_is_refused(cluster, contexts):
-    """Nothing is written. The write of a device can have a key only from feature level 8."""
+async def test_an_idempotency_key_that_cannot_be_honoured_is_refused(cluster):
+    """Nothing is written."""
     await cluster.create("fleet", eviction="EVICTION_NOEVICT")
     to_devices = partial(call, cluster, namespace="fleet", service="devices")
     update = devices_pb2.DevicesUpdateRequest(device="never", desired='{"a":1}')
@@ -97,8 +97,6 @@ async def test_an_idempotency_key_that_cannot_be_honoured_is_refused(cluster, co
     ]
     problems = [await error_of(each) for each in calls]
     assert "set the schema without it" in problems[-1].message
-    contexts[0].feature_level = 7
-    problems.append(await error_of(to_devices(update, once="x")))
 
     assert {(each.reason, each.field) for each in problems} == {(types.REASON_INVALID, "idempotency-key")}
     assert not (await cluster.stubs(1).get("never")).found

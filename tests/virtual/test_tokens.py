@@ -133,7 +133,6 @@ async def test_caught_up_after_an_empty_snapshot_covers_the_deletions_in_all_sha
 
 @with_cluster(splits=["m"])
 async def test_a_response_has_no_token_if_a_replica_has_sent_none(cluster):
-    """As a node of release 0.4.0 does."""
     with_token = watch_service._Watch.with_token
 
     def only_in_first_shard(watch, part):

@@ -126,12 +126,13 @@ async def test_a_key_expires_after_its_ttl_and_not_before(cluster):
 @with_cluster()
 async def test_a_session_read_is_served_by_a_follower_that_has_caught_up(cluster):
     """With the token of a write it returns that write, without the leader."""
-    leader, follower = cluster.stubs(await cluster.leader()), cluster.stubs(await cluster.follower())
+    node = await cluster.follower()
+    leader, follower = cluster.stubs(await cluster.leader()), cluster.stubs(node)
     for number in range(10):
         token = (await leader.put("k", str(number))).header.token
-        found = await follower.get("k", ask_here=True, level=types_pb2.LEVEL_SESSION, token=token)
+        found = await follower.get("k", level=types_pb2.LEVEL_SESSION, token=token)
         assert found.item.value == str(number).encode()
-        assert found.header.level == types_pb2.LEVEL_SESSION
+        assert (found.header.node, found.header.level) == (node, types_pb2.LEVEL_SESSION)
         assert found.header.applied_index >= token.entries[0].index
 
 
@@ -143,7 +144,7 @@ async def test_a_bounded_read_returns_its_age(cluster):
     await follower.put("k", "1")
     await asyncio.sleep(1)
 
-    found = await follower.get("k", ask_here=True, level=types_pb2.LEVEL_BOUNDED, bound_ms=2000)
+    found = await follower.get("k", level=types_pb2.LEVEL_BOUNDED, bound_ms=2000)
     assert (found.header.node, found.item.value) == (number, b"1")
     assert found.header.age_ms <= 2000
     strict = await follower.get("k", level=types_pb2.LEVEL_BOUNDED, bound_ms=1, or_linearizable=True)

@@ -22,12 +22,11 @@ from holdfast.units import Units
 
 from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.seal import Sealed
-from holdfast_node.feature_levels import FIVE_REPLICAS_LEVEL, PAGES_LEVEL
+from holdfast_node.feature_levels import PAGES_LEVEL
 from holdfast_node.placement.cluster import (
     PLACEMENT_GROUP,
     PLACEMENT_NAMESPACE,
     PLACEMENT_REPLICAS,
-    REPLICAS_DEFAULT,
     Namespace,
     Node,
     PlannerRule,
@@ -123,7 +122,10 @@ class Content:
         )
 
     def splits_by_size(self) -> bool:
-        """Returns whether nodes are told, in ClusterMetadata, that the planner splits large shards."""
+        """Returns whether nodes are told, in ClusterMetadata, that the planner splits large shards.
+
+        `apply` steps the epoch when this changes, so old logs need the test of the level.
+        """
         return self.level >= PAGES_LEVEL and PlannerRule.SPLIT_BY_SIZE not in self.planning.paused
 
     def step_epoch(self) -> int:
@@ -144,9 +146,7 @@ class Content:
         """Returns the namespace whose settings apply to a shard or to the placement group."""
         if not shard.is_placement:
             return self.namespaces[shard.namespace]
-        # Below that level, a placement leader of an older release would shrink the group again.
-        replicas = PLACEMENT_REPLICAS if self.level >= FIVE_REPLICAS_LEVEL else REPLICAS_DEFAULT
-        return Namespace(PLACEMENT_NAMESPACE, replicas=replicas)
+        return Namespace(PLACEMENT_NAMESPACE, replicas=PLACEMENT_REPLICAS)
 
     def source(self, group: int) -> Source:
         """Returns a shard's key range and nodes as the `Source` of a split, merge or move."""

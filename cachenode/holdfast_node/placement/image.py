@@ -28,9 +28,8 @@ from holdfast_node.v1 import placement_pb2 as pb
 from holdfast_node.v1 import snapshot_pb2
 
 FORMAT = 2
-"""The first snapshot format, which is only read. It has no feature level."""
 LEVEL_FORMAT = 3
-"""The format that is written. The level in the head decides what the chunks may contain."""
+"""The snapshot format of a cluster that has a level, which decides what the chunks may contain."""
 ROWS_PER_CHUNK = 64
 """The rows per chunk. A plan with long keys takes a few KiB, so chunks stay below 256 KiB."""
 _SIZE = struct.Struct("<I")
@@ -94,7 +93,7 @@ def _parts(content: Content) -> Iterator[pb.PlacementChunk]:
 
 def _head(content: Content) -> pb.PlacementHead:
     head = pb.PlacementHead(
-        format=LEVEL_FORMAT,
+        format=LEVEL_FORMAT if content.level else FORMAT,
         level=content.level,
         incarnation=content.incarnation,
         access_changes=content.access.version - 1,

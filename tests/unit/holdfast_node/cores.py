@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast.errors import HoldfastError
 from holdfast.types import Level
 from holdfast_node.cache.encoding.operations import decode_operation
@@ -78,6 +79,7 @@ class Cores(Cluster):
         nodes: int = 3,
         splits: tuple[str, ...] = (),
         placement: bool = False,
+        level: int = LEVEL_MAX,
         **space: Any,
     ) -> None:
         """splits: cuts between the initial shards. space: settings of the namespace."""
@@ -91,9 +93,9 @@ class Cores(Cluster):
                 "namespaces": [{"name": "default", "splits": list(splits), **space}],
             }
         )
-        self.beginning = initial_cluster.of_config(first, LEVEL_MAX, incarnation=1)
+        self.beginning = initial_cluster.of_config(first, level, incarnation=1)
         if not placement:
-            metadata = self.beginning.metadata._replace(placement=())
+            metadata = self.beginning.metadata._replace(placement=(), level=level)
             self.beginning = initial_cluster.InitialCluster(metadata, None)
         super().__init__(nodes=nodes, groups=())
         self.groups = {}
@@ -122,7 +124,9 @@ class Cores(Cluster):
 
     def _leads(self, node: Core, group: int) -> bool:
         shard = node.core.local_replicas.shards.get(group)
-        return shard is not None and shard.is_leader and shard._leader_tasks.may_stamp
+        if shard is None or shard.state.level < LEVEL_MIN:
+            return False
+        return shard.is_leader and shard._leader_tasks.may_stamp
 
     def write(self, key: bytes, group: int = SOURCE, value: bytes = b"v") -> Any:  # type: ignore[override]
         """Writes a key at the leader and waits for the result."""

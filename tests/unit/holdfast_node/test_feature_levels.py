@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast.token import FIRST_INCARNATION
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.seal import Seal, Target
@@ -100,14 +101,14 @@ def test_nodes_exchange_addresses_only_from_level_1():
 
 def test_shards_follow_the_level_of_the_cluster():
     """Also when their leader dies at that moment."""
-    cores = Cores(placement=True)
+    cores = Cores(placement=True, level=LEVEL_MIN)
     leader = cores.led()
-    assert leader.shard(SOURCE).state.level == 0
+    assert leader.shard(SOURCE).state.level == LEVEL_MIN
 
-    cores.ask(placement.RaiseLevel(1, (1, 2, 3)))
+    cores.ask(placement.RaiseLevel(LEVEL_MAX, (1, 2, 3)))
     leader.restart()
 
-    cores.until(lambda: all(node.shard(SOURCE).state.level == 1 for node in cores.on()))
+    cores.until(lambda: all(node.shard(SOURCE).state.level == LEVEL_MAX for node in cores.on()))
 
 
 def test_a_stored_level_raises_the_format_of_the_directory(tmp_path):

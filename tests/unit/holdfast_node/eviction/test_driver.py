@@ -13,7 +13,7 @@ from holdfast_node.cache.policy import Eviction, MemoryBound, Policy, Size, evic
 from holdfast_node.cache.state import State
 from holdfast_node.eviction import evictor
 from holdfast_node.eviction.policies import POLICIES
-from holdfast_node.feature_levels import EVICTION_LEVEL, MISSES_LEVEL
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_raft.consensus.group import ENTRY_BYTES_MAX
 from holdfast_raft.errors import Busy
 
@@ -39,9 +39,8 @@ def settle(replica):
     raise AssertionError("the shard does not come to rest")
 
 
-def leader(name, capacity=100, *, level=EVICTION_LEVEL, state=None):
+def leader(name, capacity=100, *, state=None):
     replica = Replica1(policy=Policy(budget_bytes=capacity * SIZE), state=state)
-    replica.shard.want_level(level)
     replica.shard.want_eviction_policy(name)
     settle(replica)
     return replica
@@ -91,7 +90,7 @@ def test_replicas_evict_the_same_keys_without_knowing_the_policy(name):
 @pytest.mark.parametrize("told", ["never", "by a read", "by a follower", "after the write"])
 def test_only_keys_that_were_missed_go_on_probation(told):
     """A scan leaves the earlier keys alone, wherever it reads. Without misses its writes replace them."""
-    replica = leader("adaptive", level=MISSES_LEVEL)
+    replica = leader("adaptive")
     store(replica, named(b"a", 110))
     for step in range(10):
         keys = named(b"b", 10, step * 10)
@@ -195,8 +194,8 @@ def test_a_leader_with_old_metadata_does_not_undo_a_larger_budget():
 
 def test_the_first_policy_of_a_shard_has_its_epoch():
     """It comes before the feature level. Another node may still know an earlier namespace of this name."""
-    replica = Replica1(policy=Policy(eviction=Eviction.NOEVICT, epoch=7))
-    replica.shard.want_level(EVICTION_LEVEL)
+    replica = Replica1(policy=Policy(eviction=Eviction.NOEVICT, epoch=7), level=0)
+    replica.shard.want_level(LEVEL_MAX)
     settle(replica)
     replica.shard.want_policy(Policy(epoch=5))
     replica.turn()
@@ -291,17 +290,16 @@ def test_the_policy_changes_while_the_shard_runs():
     assert decode_entry(replica.group.log[-1]).victims is None
 
 
-@pytest.mark.parametrize(("capacity", "level"), [(100, EVICTION_LEVEL - 1), (10**6, EVICTION_LEVEL)])
-def test_entries_name_no_victims_below_the_level_or_far_below_the_budget(capacity, level):
-    """Older replicas would stop at such an entry, and a shard with much room needs no policy."""
-    replica = leader("adaptive", capacity, level=level)
+def test_entries_name_no_victims_far_below_the_budget():
+    """A shard with much room needs no policy."""
+    replica = leader("adaptive", 10**6)
     store(replica, named(b"a", 200))
 
     assert not any(decode_entry(entry).victims for entry in replica.group.log)
 
 
 def test_hits_at_a_follower_reach_the_policy_after_the_next_entry():
-    """Long before the interval of CLOCK's samples has passed. Misses are not sent."""
+    """Long before the interval of CLOCK's samples has passed."""
     replica, follower = leader("lru"), Replica1(leading=False)
     follower.shard.want_eviction_policy("lru")
     store(replica, named(b"a", 100))
@@ -313,7 +311,8 @@ def test_hits_at_a_follower_reach_the_policy_after_the_next_entry():
     follower.group.follow(commands.encode_expire(WALL_MS))
     follower.turn(0.01)
 
-    _, data = follower.group.told[1]
+    _, (_, misses), (_, data) = follower.group.told
+    assert list(decode_entry(misses).keys) == [b"absent"]
     assert list(decode_entry(data).keys) == [b"a0000000"]
     replica.shard.received(2, data)
     store(replica, named(b"b", 10))
@@ -429,7 +428,6 @@ def test_eviction_starts_before_all_keys_are_adopted():
     for first in range(0, 5000, 500):
         apply(state, *(operation("put", key, value=VALUE) for key in named(b"a", 500, first)))
     replica = Replica1(policy=Policy(100 * SIZE), state=state)
-    replica.shard.want_level(EVICTION_LEVEL)
     replica.shard.want_eviction_policy("adaptive")
     for _ in range(3):
         replica.turn()

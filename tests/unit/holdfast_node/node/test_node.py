@@ -10,7 +10,6 @@ from holdfast.keys import KeyRange
 from holdfast.types import Level
 from holdfast_node.cache.policy import Eviction, Policy
 from holdfast_node.feature_levels import LEVEL_MAX
-from holdfast_node.node import placement_agent
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement.cluster import Namespace
 from holdfast_node.placement.commands import (
@@ -120,7 +119,7 @@ def test_settings_of_a_namespace_reach_its_shards() -> None:
     leader = cluster.led()
     assert isinstance(cluster.ask(SetNamespace("default", 3 * MIB, Eviction.NOEVICT, True)), Answer)
 
-    cluster.until(lambda: leader.shard(SOURCE).state.policy == Policy(3 * MIB, Eviction.NOEVICT))
+    cluster.until(lambda: leader.shard(SOURCE).state.policy[:2] == (3 * MIB, Eviction.NOEVICT))
 
     cluster.until(lambda: all(node.shard(SOURCE).reads.strict_ttl for node in cluster.on()))
 
@@ -134,7 +133,7 @@ def confirmations(cluster: Cores) -> Confirmations:
 
 def test_a_confirmed_noevict_holds_against_a_leader_that_knows_only_the_switch_before() -> None:
     """The shard has seen neither switch, so its settings alone give it no reason for an entry."""
-    cluster = planned_by_hand(level=LEVEL_MAX, eviction="noevict")
+    cluster = planned_by_hand(eviction="noevict")
     leader = cluster.led()
     assert not cluster.write(b"kept").error
     lagging = next(node for node in cluster.on() if node not in (leader, cluster.conducting()))
@@ -169,27 +168,14 @@ class Deaf:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("level", [0, LEVEL_MAX])
-def test_sleeping_shards_confirm_a_policy_again_and_again(level: int) -> None:
-    """Also below the feature level at which their logs have epochs."""
-    cluster = planned_by_hand(level=level, splits=("m",))
+def test_sleeping_shards_confirm_a_policy_again_and_again() -> None:
+    cluster = planned_by_hand(splits=("m",))
     for budget_bytes in (3 * MIB, 3 * MIB, 4 * MIB):
         cluster.world.run_for(3.0)
         cluster.ask(SetNamespace("default", budget_bytes))
         cluster.until(lambda: _all_know(cluster))
         cluster.until(lambda: confirmations(cluster) == ([], []), 0.1)  # sooner than a regular report
         assert {cluster.led(g).shard(g).state.policy.budget_bytes for g in (2, 3)} == {budget_bytes}
-
-
-def test_a_leader_of_an_earlier_release_is_not_waited_for_once_it_knows_the_policy(monkeypatch: Any) -> None:
-    """It would never confirm it."""
-    monkeypatch.setattr(placement_agent, "LEVEL_MAX", 4)
-    cluster = planned_by_hand(level=4)
-    cluster.led()
-    cluster.ask(SetNamespace("default", eviction=Eviction.NOEVICT))
-    assert confirmations(cluster) == ([SOURCE], [])
-
-    cluster.until(lambda: confirmations(cluster) == ([], [SOURCE]))
 
 
 def test_a_new_namespace_is_created_and_deleted_on_its_nodes() -> None:
@@ -203,7 +189,7 @@ def test_a_new_namespace_is_created_and_deleted_on_its_nodes() -> None:
     assert isinstance(cluster.ask(CreateNamespace(jobs, parts)), Answer)
     cluster.until(lambda: cluster.have(3, *HERE) and cluster.have(4, *HERE))
     assert not cluster.write(b"job", 3).error
-    cluster.until(lambda: cluster.led(3).shard(3).state.policy == Policy(5 * MIB, Eviction.NOEVICT))
+    cluster.until(lambda: cluster.led(3).shard(3).state.policy[:2] == (5 * MIB, Eviction.NOEVICT))
     cluster.until(lambda: all(node.shard(3).reads.strict_ttl for node in cluster.on()))
 
     assert isinstance(cluster.ask(DeleteNamespace("jobs")), Answer)
@@ -257,7 +243,7 @@ def test_a_split_and_a_merge_keep_all_keys() -> None:
 def test_a_shard_moves_to_a_node_that_joined() -> None:
     """The old node removes its replica. The new one serves, also after a restart."""
     cluster = planned_by_hand(nodes=4)
-    joined = cluster.ask(JoinNode("127.0.0.1:7404", 104))
+    joined = cluster.ask(JoinNode("127.0.0.1:7404", 104, program_level=LEVEL_MAX))
     assert joined.node is not None
     assert joined.node.id == 4
     cluster.nodes[4].core.update_metadata(cluster.conducting().core.controller.metadata())  # type: ignore[union-attr]
@@ -277,7 +263,7 @@ def test_a_shard_moves_to_a_node_that_joined() -> None:
 def test_a_cancelled_plan_changes_nothing() -> None:
     """A copy that cannot start blocks the plan. The source's log then contains the Abort."""
     cluster = planned_by_hand(nodes=4)
-    cluster.ask(JoinNode("127.0.0.1:7404", 104))
+    cluster.ask(JoinNode("127.0.0.1:7404", 104, program_level=LEVEL_MAX))
     number = start(cluster, Kind.MOVE, (SOURCE,), Part(b"", b"", (4, 1, 2)))
     cluster.nodes[4].kill()
     cluster.world.run_for(1.0)

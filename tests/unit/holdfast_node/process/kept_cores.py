@@ -25,7 +25,7 @@ class KeptCore(Core):
         super().start()
         driver = self.core.driver
         disk = DiskKeeper(self.core, self, self.wal.options)
-        keeper = MemoryKeeper(self.core, self, self.measure, lambda _: True, lambda _: None, disk, lambda: 0)
+        keeper = MemoryKeeper(self.core, self, self.measure, lambda _: None, disk, lambda: 0)
 
         def check() -> None:
             list(keeper.check())

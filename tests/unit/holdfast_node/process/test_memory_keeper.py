@@ -12,7 +12,6 @@ from holdfast._shared import system
 from holdfast.errors import Reason
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.policy import UNBOUNDED, Consumer
-from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.limits import MIB
 from holdfast_node.monitoring import heap_trim
 from holdfast_node.monitoring.memory import MemoryUsage
@@ -69,7 +68,7 @@ def test_slow_turns_do_not_make_a_quiet_node_look_silent(monkeypatch: pytest.Mon
         cluster.world.run_for(seconds + 0.3)
 
     disk = DiskKeeper(node.core, node, node.wal.options)
-    keeper = MemoryKeeper(node.core, node, measure, lambda _: True, lambda _: None, disk, lambda: 0)
+    keeper = MemoryKeeper(node.core, node, measure, lambda _: None, disk, lambda: 0)
     monkeypatch.setattr(system, "monotonic", node.monotonic)
     monkeypatch.setattr(asyncio, "sleep", sleep_late)
     with pytest.raises(asyncio.CancelledError):
@@ -98,7 +97,7 @@ def test_a_full_node_collects_garbage_again_within_a_minute_of_a_freeze(
         cluster.world.run_for(1)
 
     disk, full = DiskKeeper(node.core, node, node.wal.options), MemoryUsage(SMALL, SMALL)
-    keeper = MemoryKeeper(node.core, node, lambda _: full, lambda _: True, lambda _: None, disk, lambda: 0)
+    keeper = MemoryKeeper(node.core, node, lambda _: full, lambda _: None, disk, lambda: 0)
     monkeypatch.setattr(system, "monotonic", node.monotonic)
     monkeypatch.setattr(asyncio, "sleep", sleep)
     monkeypatch.setattr(gc, "collect", collect)
@@ -110,7 +109,7 @@ def test_a_full_node_collects_garbage_again_within_a_minute_of_a_freeze(
 @pytest.mark.slow
 def test_a_queue_stops_growing_on_a_full_node() -> None:
     """Its namespace evicts, and its own bound is far away."""
-    cluster = KeptCores(placement=True, level=LEVEL_MAX)
+    cluster = KeptCores(placement=True)
     cluster.ask(SetNamespace("default", set_consumer=Consumer(0, "db", stores=True, copies=False)))
     cluster.until(lambda: bool(cluster.led().shard(SOURCE).state.queues))
     cluster.limit(SMALL, 3)

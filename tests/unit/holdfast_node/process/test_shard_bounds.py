@@ -21,9 +21,9 @@ FITTING = capacity(LIMIT) // SIZE
 """About so many values fit without compression."""
 
 
-def small_cluster(compressing=(1, 2, 3), level=7, eviction="noevict"):
+def small_cluster(compressing=(1, 2, 3), eviction="noevict"):
     """The nodes that do not lead are small. compressing: 1 is the leader."""
-    cluster = KeptCores(placement=True, level=level, eviction=eviction)
+    cluster = KeptCores(placement=True, eviction=eviction)
     cluster.write(b"a")
     cluster.world.run_for(2)
     nodes = sorted(cluster.on(), key=lambda node: node is not cluster.led())
@@ -71,10 +71,6 @@ def test_the_follower_that_packs_worst_bounds_the_shard(eviction):
     written(cluster, 2 * FITTING)
 
     assert capacity(LIMIT) / 2 < fullest_bytes(cluster) <= capacity(LIMIT)
-
-
-def test_until_the_upgrade_is_finalized_only_what_an_old_node_could_load_is_admitted():
-    assert written(small_cluster(level=6), 2 * FITTING) < FITTING
 
 
 def test_an_image_counts_the_pages_that_were_replaced_until_it_is_released():
@@ -133,7 +129,7 @@ def test_writes_that_a_follower_has_not_reported_count_as_uncompressed(is_report
 
 def test_near_the_limit_writes_wait_for_a_snapshot_that_pins_many_pages(monkeypatch):
     """Small writes make a short log, but each replaces a whole page."""
-    cluster = KeptCores(placement=True, level=7, eviction="noevict")
+    cluster = KeptCores(placement=True, eviction="noevict")
     for number in range(400):
         cluster.write(b"k%03d" % number, value=bytes(1000))
     leader = cluster.led()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from holdfast_node.cache.encoding.commands import policy_of
 from holdfast_node.cache.policy import Eviction
-from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.placement.commands import SetNamespace
 from holdfast_node.recovery.survivor import describe_replica
 
@@ -14,7 +13,7 @@ from tests.unit.holdfast_node.node.plans import planned_by_hand
 
 def test_a_survivor_tells_a_policy_that_it_has_stored_but_not_applied():
     """With its copy the entry was committed, so `--noevict` may have succeeded."""
-    cluster = planned_by_hand(level=LEVEL_MAX)
+    cluster = planned_by_hand()
     leader = cluster.led()
     survivor, other = (node for node in cluster.on() if node is not leader)
     cluster.ask(SetNamespace("default", eviction=Eviction.NOEVICT))

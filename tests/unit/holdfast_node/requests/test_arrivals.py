@@ -43,7 +43,6 @@ def puts_through(peers: Peers, tmp_path: Path) -> list[Any]:
 
     async def main() -> list[Any]:
         node = peers.serve(shard(9, 2))
-        node.context.feature_level = 3
         methods = CacheService(node.context, node.gateway, node.channels).methods()
         requests = [pb.PutRequest(key={"key": b"k%d" % n}, put={"value": b"v"}) for n in range(3)]
         handlers = Handlers(node.context, config_of(tmp_path), methods)
@@ -81,7 +80,6 @@ def failures(peers: Peers, tmp_path: Path, method: str, timeouts_s: list[float])
 
     async def main() -> list[Any]:
         node = peers.serve(shard(9, 2))
-        node.context.feature_level = 3
         methods = CacheService(node.context, node.gateway, node.channels).methods()
         handlers = Handlers(node.context, config_of(tmp_path), methods)
         data = pb.GetRequest(key={"key": b"k"}).SerializeToString()  # also the put of an empty value
@@ -160,7 +158,7 @@ def test_a_small_value_passes_large_ones_that_wait(tmp_path: Path, monkeypatch) 
 
     async def main() -> None:
         node = holder()
-        node.context.feature_level, node.context.unsent.bytes_max = 3, 1 << 40
+        node.context.unsent.bytes_max = 1 << 40
         methods = CacheService(node.context, node.gateway, node.channels).methods()
         handlers = Handlers(node.context, config_of(tmp_path), methods)
 
@@ -223,7 +221,6 @@ def test_reads_of_documents_without_time_fail_with_the_answer_of_their_shard() -
     async def main() -> list[Any]:
         node = peers.serve(shard(9, 2))
         context = node.context
-        context.feature_level = 3
         calls = [Call(context.caller(Credentials()), context.now(), 1.0) for _ in range(3)]
         async with asyncio.timeout(5):
             return await asyncio.gather(

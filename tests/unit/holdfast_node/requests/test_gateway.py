@@ -51,14 +51,12 @@ def ask(
     *,
     connected: set[int] | None = None,
     timeout_s: float = 30.0,
-    feature_level: int = 0,
 ) -> int:
     """Asks a node without replicas, and returns the node that answered. Afterwards nothing is in flight."""
 
     async def main() -> int:
         node = peers.serve(entry)
         node.context.is_connected = (connected or {2, 3, 4}).__contains__
-        node.context.feature_level = feature_level
         try:
             return (await node.ask(request, node.call(timeout_s))).origin.node
         finally:
@@ -205,9 +203,7 @@ def test_a_write_waits_until_a_new_shard_has_the_clusters_feature_level() -> Non
     """Otherwise the first call for a device in a new namespace could fail."""
     early = error(Reason.BUSY, "m", field=EARLY, retry_after_ms=9)
 
-    assert ask(Peers({2: [early, DONE]}), PUT, shard(9, 2), feature_level=4) == 2
-    with pytest.raises(HoldfastError, match="BUSY"):
-        ask(Peers({2: [early, DONE]}), PUT, shard(9, 2), feature_level=3)
+    assert ask(Peers({2: [early, DONE]}), PUT, shard(9, 2)) == 2
 
 
 def test_a_shard_that_has_moved_is_followed() -> None:

@@ -6,7 +6,7 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any
 
-from holdfast.errors import MethodNotSupportedError, Reason, error
+from holdfast.errors import Reason, error
 from holdfast_node.requests.other_nodes import NodeReply, ask_nodes
 
 ANN = SimpleNamespace(forwarded=lambda: "ann")
@@ -63,9 +63,6 @@ def test_an_unconnected_node_that_is_tried_is_down_only_if_it_fails():
 
 
 def test_a_missing_answer_is_explained():
-    unknown_method = error(Reason.INVALID, "no such method", field="method")
-    assert isinstance(unknown_method, MethodNotSupportedError)
+    reasons = [NodeReply(2, problem=each).why_missing() for each in (None, LATE)]
 
-    reasons = [NodeReply(2, problem=each).why_missing("this list") for each in (None, LATE, unknown_method)]
-
-    assert reasons == ["it is down", "no answer in time", "it runs a release without this list"]
+    assert reasons == ["it is down", "no answer in time"]

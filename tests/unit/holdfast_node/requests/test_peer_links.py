@@ -36,24 +36,20 @@ class Peer:
         self,
         *,
         welcomes: bool = True,
-        takes_tags: bool = True,
         pongs: int | None = 0,
         gathers: int = 1,
         error: types.Error | None = None,
     ) -> None:
         self.welcomes = welcomes
-        self.takes_tags = takes_tags
         self.pongs = pongs
         self.gathers = gathers
         self.error = error
         self.sessions: list[bytes] = []  # one for each stream
         self.frames: list[pb.StreamRequest] = []
         self.has_frame = asyncio.Event()
-        self.stream_ended = asyncio.Event()
         self.address = f"127.0.0.1:{free_ports(1)[0]}"
 
     async def stream(self, _: Any, context: Any) -> None:
-        context.add_done_callback(lambda _: self.stream_ended.set())
         waiting: list[pb.StreamRequest] = []
         while (data := await context.read()) is not grpc.aio.EOF:
             request = pb.StreamRequest.FromString(data)
@@ -72,12 +68,10 @@ class Peer:
 
     def _welcome(self) -> pb.Welcome:
         stamps = [pb.GroupStamp(group=2, stamp_ms=STAMP_MS)]
-        return pb.Welcome(
-            answers_pings=True, frames_in_flight_max=64, takes_tags=self.takes_tags, stamps=stamps
-        )
+        return pb.Welcome(answers_pings=True, frames_in_flight_max=64, stamps=stamps)
 
     def _response(self, frame: pb.StreamRequest) -> bytes:
-        answers = pb.Answers(node=2, tag=frame.tag * self.takes_tags)
+        answers = pb.Answers(node=2, tag=frame.tag)
         for operation in frame.operations:
             answers.results.add(
                 sequence=operation.sequence, revision=len(operation.put.value), error=self.error
@@ -134,10 +128,9 @@ def test_one_link_carries_the_calls_of_all_sessions() -> None:
     assert peer.frames[1].operations[0].not_after_ms > STAMP_MS
 
 
-@pytest.mark.parametrize("takes_tags", [True, False])
-def test_concurrent_calls_do_not_wait_for_each_other(takes_tags: bool) -> None:
+def test_concurrent_calls_do_not_wait_for_each_other() -> None:
     """A frame leaves while an earlier one has no answer, and answers may come in any order."""
-    peer = Peer(gathers=2, takes_tags=takes_tags)
+    peer = Peer(gathers=2)
 
     async def scenario(node: Node) -> list[int]:
         first = asyncio.create_task(put(node, 1))
@@ -154,20 +147,6 @@ def test_tags_tell_two_calls_with_one_request_id_apart() -> None:
         return await asyncio.gather(put(node, 1, NAME), put(node, 2, NAME))
 
     assert with_peer(Peer(gathers=2), scenario) == [1, 2]
-
-
-def test_a_node_without_tags_gets_a_stream_for_a_request_id() -> None:
-    """It would ignore the session of a frame. The stream ends when its calls have their answers."""
-    peer = Peer(takes_tags=False)
-
-    async def scenario(node: Node) -> Any:
-        found = await asyncio.gather(put(node, 1, NAME), put(node, 2, NAME), put(node, 3))
-        await peer.stream_ended.wait()
-        return found
-
-    assert with_peer(peer, scenario) == [1, 2, 3]
-    assert peer.sessions[1:] == [NAME.session]
-    assert not any(frame.session for frame in peer.frames)
 
 
 def test_thousands_of_calls_share_a_stream_and_few_frames() -> None:
@@ -213,14 +192,6 @@ def test_a_slow_node_that_lives_is_waited_for() -> None:
     assert len(peer.frames) == 1
 
 
-def test_a_slow_node_without_tags_is_pinged_too() -> None:
-    """The link of a request id carries one frame at a time, but its pings must leave."""
-    peer = Peer(pongs=3, takes_tags=False)
-
-    assert with_peer(peer, lambda node: put(node, name=NAME)) == 7
-    assert len(peer.frames) == 1
-
-
 def test_a_ping_has_room_behind_any_number_of_frames() -> None:
     """A node reads nothing while its window is full, so a link that filled it would be given up."""
     peer = Peer(pongs=3)
@@ -261,7 +232,7 @@ def test_the_next_link_to_a_node_that_was_given_up_waits_longer() -> None:
         await first_loss(node)
         links = node.gateway.links
         links.probe(peer.address)
-        return links._links[peer.address, links.session].liveness._timeout_s(liveness.PONG_S)
+        return links._links[peer.address].liveness._timeout_s(liveness.PONG_S)
 
     assert with_peer(peer, scenario) > liveness.PONG_S
 

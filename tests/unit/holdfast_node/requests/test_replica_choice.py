@@ -34,9 +34,8 @@ def choice_of(*, down: Collection[int] = (), silent: Collection[str] = ()) -> Re
     return ReplicaChoice(context_of(down), lambda address: address in silent)
 
 
-def request_of(op: Op, entry: Shard, *, is_forwarded: bool = False) -> Request:
-    call = SimpleNamespace(is_forwarded=is_forwarded)
-    request = Request(None, call, None)
+def request_of(op: Op, entry: Shard) -> Request:
+    request = Request(None, None, None)
     request.op = op
     request.is_write = op.is_write
     request.entry = entry
@@ -59,10 +58,6 @@ def test_a_follower_reads_itself_and_sends_writes_to_the_leader():
 @pytest.mark.parametrize("choice", [choice_of(down=[3]), choice_of(silent=["node:3"])])
 def test_a_write_stays_here_while_the_leader_seems_dead(choice):
     assert choice.next_address(request_of(WRITE, HERE), FOLLOWER, {}) == LOCAL
-
-
-def test_a_forwarded_call_is_not_forwarded_again():
-    assert choice_of().next_address(request_of(WRITE, ELSEWHERE, is_forwarded=True), None, {}) == LOCAL
 
 
 def test_a_round_asks_each_replica_once_and_then_the_next_begins():

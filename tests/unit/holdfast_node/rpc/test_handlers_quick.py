@@ -14,7 +14,6 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import devices_pb2
 from holdfast.v1 import types_pb2 as types
 from holdfast_node.devices.service import DevicesService
-from holdfast_node.feature_levels import DEVICES_LEVEL
 from holdfast_node.requests.call import Call, Code, Metadata
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.rpc.cache.service import CacheService
@@ -78,16 +77,15 @@ def test_a_node_that_waits_for_its_cluster_allows_for_repeats(
     assert ("grpc-retry-pushback-ms" in trailers) == stops_repeats
 
 
-@pytest.mark.parametrize("key", ["x", "x, x"], ids=["before the upgrade", "sent twice"])
 @pytest.mark.parametrize(("is_repeated", "outcome"), [(False, Outcome.REFUSED), (True, Outcome.UNKNOWN)])
-def test_a_refused_idempotency_key_allows_for_repeats(tmp_path: Path, key, is_repeated, outcome) -> None:
-    """Another node may have accepted the first attempt."""
+def test_a_refused_idempotency_key_allows_for_repeats(tmp_path: Path, is_repeated, outcome) -> None:
+    """It was sent twice. Another node may have accepted the first attempt."""
     config = config_of(tmp_path)
 
     async def main() -> Any:
         node = Node(ENTRY, Replica1())
         service, call = CacheService(node.context, node.gateway, node.channels), Started(node)
-        call.is_repeated, call.metadata = is_repeated, Metadata(key, None, call.began, lambda: False)
+        call.is_repeated, call.metadata = is_repeated, Metadata("x, x", None, call.began, lambda: False)
         handlers = Handlers(node.context, config, service.methods())
         return await call.at(handlers, "Cache/Increment", pb.IncrementRequest(key=KEY)).ending
 
@@ -103,7 +101,6 @@ def test_a_call_behind_others_for_its_device_keeps_its_deadline(tmp_path: Path, 
 
     async def main() -> None:
         node = Node(ENTRY, replica := Replica1())
-        node.context.feature_level = DEVICES_LEVEL
         service = DevicesService(
             node.context,
             SimpleNamespace(namespaces={}, metadata_listeners=set(), agent=SimpleNamespace()),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast.types import Level, Outcome
 from holdfast_node import limits
 from holdfast_node.cache.encoding import commands
@@ -10,8 +11,11 @@ from holdfast_node.cache.encoding.commands import decode_entry, encode_batch, en
 from holdfast_node.cache.policy import Eviction, MemoryBound, Policy
 from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.cache.sessions import IDEMPOTENT
+from holdfast_node.cache.state import State
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_raft.errors import Busy
 
+from tests.entries import apply, operation
 from tests.shard_reads import read_at
 from tests.unit.holdfast_node.scripted import WALL_MS, Replica1, get, put
 
@@ -490,12 +494,14 @@ def test_a_write_is_proposed_without_a_turn_of_the_shard() -> None:
     [
         (lambda shard: shard.want_policy(Policy(budget_bytes=2000)), commands.SET_POLICY),
         (lambda shard: shard.want_memory_bound(MemoryBound(500, why="memory is short")), commands.SET_POLICY),
-        (lambda shard: shard.want_level(1), commands.RAISE_LEVEL),
+        (lambda shard: shard.want_level(LEVEL_MAX), commands.RAISE_LEVEL),
     ],
     ids=["policy", "memory", "level"],
 )
 def test_a_write_does_not_overtake_a_change_that_is_due(change, kind) -> None:
-    replica = small()
+    replica = Replica1(
+        policy=Policy(budget_bytes=1000), state=State(Policy(budget_bytes=1000)), level=LEVEL_MIN
+    )
     replica.turn()
 
     replica.write(put(b"a"))
@@ -515,3 +521,18 @@ def test_a_write_whose_deadline_passes_before_the_next_turn_is_not_proposed() ->
 
     assert kinds(replica) == []
     assert told[0][0].outcome is Outcome.REFUSED
+
+
+def test_a_leader_proposes_nothing_until_the_cluster_is_at_the_floor() -> None:
+    """Then its level follows its policy, and precedes everything else."""
+    state = State()
+    apply(state, operation("put", b"a", value=b"1", ttl_ms=1000))
+    replica = Replica1(policy=Policy(budget_bytes=1000), state=state, level=0)
+    replica.shard.want_level(LEVEL_MIN - 1)
+    replica.turn(1.0)
+    assert kinds(replica) == []
+
+    replica.shard.want_level(LEVEL_MIN)
+    replica.turn()
+
+    assert kinds(replica) == [commands.SET_POLICY, commands.RAISE_LEVEL, commands.EXPIRE]

@@ -267,7 +267,7 @@ def test_a_node_that_is_full_of_cached_keys_has_no_problem():
 
 
 def test_problems_of_queues_memory_and_backups():
-    """A node that has missed the latest backup does not make it old. One without figures is of 0.2.0."""
+    """A node that has missed the latest backup does not make it old."""
     queues = [{"fullness": 0.5}, {"oldest_ms": 400_000}, {"fullness": 0.3, "oldest_ms": 1000, "refused": 1}]
     space = pb.Namespace(consumers=[{"figures": figures} for figures in queues])
     answer = pb.ListReplicasResponse(own_problems={"disk-full": "no room"}, backup_ms=1)
@@ -276,7 +276,7 @@ def test_problems_of_queues_memory_and_backups():
     problems = [*checks.queue_problems(space), *checks.node_problems([node], {1: stale})]
     problems += [*checks.backup_problems([stale], 10**12), *checks.backup_problems([stale, fresh], 10**12)]
 
-    kinds = ["queue-full", "queue-stuck", "set-aside", "unchecked", "disk-full", "memory-high", "backup-old"]
+    kinds = ["queue-full", "queue-stuck", "set-aside", "disk-full", "memory-high", "backup-old"]
     assert [problem.kind for problem in problems] == kinds
 
 

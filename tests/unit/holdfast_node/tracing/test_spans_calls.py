@@ -27,7 +27,7 @@ def test_a_call_that_is_cancelled_after_a_failed_attempt_lasts_until_then(tmp_pa
     async def main():
         node = Peers({2: [error(Reason.NO_QUORUM, "m"), None]}).serve(shard(9, 2))
         context = node.context
-        context.tracer, context.feature_level = Tracer(export, context.now, Sampler(1.0)), 3
+        context.tracer = Tracer(export, context.now, Sampler(1.0))
         methods = CacheService(context, node.gateway, node.channels).methods()
         handlers, started = Handlers(context, config_of(tmp_path), methods), []
         for _ in range(calls):

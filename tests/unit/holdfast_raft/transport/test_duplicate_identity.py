@@ -85,7 +85,7 @@ def test_a_second_process_that_dials_is_refused_and_must_end():
     """If its peer was down when it started, its first attempt to connect is refused."""
 
     async def run():
-        async with pair() as (one, two):
+        async with pair(address="127.0.0.1:71") as (one, two):
             copy = process(1, boot=99)
             copy.start(two)
             await until(lambda: copy.displaced)

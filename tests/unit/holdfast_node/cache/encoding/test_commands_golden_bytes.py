@@ -77,8 +77,8 @@ def test_records_keep_their_bytes() -> None:
     assert pack_record(3, 258, 1, b"v").hex() == "030201000000000000010000000000000076"
 
 
-def test_snapshots_keep_their_bytes() -> None:
-    """Each chunk of a small state's image is what the first release wrote."""
+def test_a_snapshot_of_the_first_release_is_read() -> None:
+    """It gives the state whose image it was."""
     state = State(Policy(4096, Eviction.CLOCK, 10, 3000))
     apply(
         state,
@@ -88,10 +88,13 @@ def test_snapshots_keep_their_bytes() -> None:
         session=SESSION,
         below=1,
     )
-    image = state.freeze()
-    chunks = [chunk.hex() for chunk in image.chunks()]
-    image.release()
-    assert chunks == GOLDEN_SNAPSHOT
+    builder = state.builder()
+    for chunk in GOLDEN_SNAPSHOT:
+        builder.feed(bytes.fromhex(chunk))
+    restored = State.restored(builder)
+
+    assert restored.digest() == state.digest()
+    assert list(restored.events_after(0)) == list(state.events_after(0))
 
 
 def test_heads_keep_their_bytes() -> None:
@@ -111,8 +114,8 @@ def test_heads_keep_their_bytes() -> None:
 
 
 GOLDEN_HEADS = [
-    "0a2a0802100218e807220a0880201001180a20b81730024a010552070a01031801280252070a010418022802",
-    "0a3d0802100218e807220a0880201001180a20b81730023a120a0c080710011a06080822020102100a1803400652070a01031801280252070a010418022802",
+    "0a2a0805100218e807220a0880201001180a20b81730024a010552070a01031801280252070a010418022802",
+    "0a3d0805100218e807220a0880201001180a20b81730023a120a0c080710011a06080822020102100a1803400652070a01031801280252070a010418022802",
 ]
 GOLDEN_SNAPSHOT: list[str] = [
     "0a130802100218e807220a0880201001180a20b817",

@@ -11,6 +11,7 @@ from holdfast_node.cache.encoding.snapshot import CorruptImageError
 from holdfast_node.cache.keyspace.history import author_of
 from holdfast_node.cache.seal import OtherSource, Seal, Target
 from holdfast_node.cache.state import State
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.limits import CHUNK_BYTES_MAX
 from holdfast_node.v1 import snapshot_pb2 as pb
 
@@ -82,13 +83,14 @@ def test_chunks_are_bounded() -> None:
     assert sum(size > CHUNK_BYTES_MAX * 5 // 4 for size in sizes) == 2, "the huge value: key and event"
 
 
-def test_events_and_results_come_in_small_chunks() -> None:
+def test_events_and_results_come_in_small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each is a message of its own, so they take much longer to encode than their bytes suggest."""
+    monkeypatch.setattr("holdfast_node.cache.encoding.snapshot._EVENTS_PER_CHUNK", 20)  # most are in blocks
     image = large().freeze()
     chunks = [pb.Chunk.FromString(chunk) for chunk in image.chunks()]
     image.release()
 
-    assert max(len(chunk.events.events) for chunk in chunks) == 200
+    assert max(len(chunk.events.events) for chunk in chunks) == 20
     assert max(len(session.applied) for chunk in chunks for session in chunk.sessions.sessions) == 200
 
 
@@ -123,6 +125,7 @@ def test_an_image_releases_each_page_that_it_has_read() -> None:
     chunks = state.freeze().chunks()
     next(chunks)
     assert sys.getrefcount(first) == references + 1
+    next(chunks)  # the chunk with that page
     next(chunks)
     assert sys.getrefcount(first) == references
 
@@ -179,8 +182,8 @@ def test_a_damaged_part_is_refused() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("level", [6, 7])
-def test_compressed_pages_are_stored_as_they_are_only_from_level_7(level: int) -> None:
+@pytest.mark.parametrize("level", [0, LEVEL_MAX])
+def test_compressed_pages_are_stored_as_they_are_at_any_level(level: int) -> None:
     state = large()
     state.apply(commands.encode_level(STAMP, level))
     digest = state.digest()
@@ -196,7 +199,7 @@ def test_compressed_pages_are_stored_as_they_are_only_from_level_7(level: int) -
     )
     parsed = list(map(pb.Chunk.FromString, chunks))
     has_new = [[bool(each.dictionary), bool(each.records.pages), bool(each.events.blocks)] for each in parsed]
-    assert list(map(any, zip(*has_new, strict=True))) == [level == 7] * 3
+    assert list(map(any, zip(*has_new, strict=True))) == [True] * 3
     for at, chunk in enumerate(chunks):
         if any(has_new[at]):
             refused(

@@ -48,11 +48,17 @@ def test_new_nodes_get_their_share(zones):
     assert 54 <= copied <= 60, "half of 120 replicas, minus the tolerated difference"
 
 
+def shard_moves(world):
+    """The proposed plans, apart from the growth of the placement group."""
+    shapes = [each.shape for each in world.propose().proposals if each.shape]
+    return [shape for shape in shapes if shape.sources != (world.state.placement.group,)]
+
+
 def test_a_balanced_cluster_does_not_change():
     """Within half of the allowed difference no replica moves, and the planner explains it."""
     world = cluster(6, 12)
 
-    assert [w for w in world.propose().proposals if w.shape] == []
+    assert shard_moves(world) == []
     assert any(line.startswith("balance: bytes are balanced") for line in world.propose().idle)
 
 
@@ -90,7 +96,7 @@ def test_nothing_moves_while_reports_are_missing():
     world = grown(3, 40, 3)
     world.shards.pop(7)
 
-    assert [w for w in world.propose().proposals if w.shape] == []
+    assert shard_moves(world) == []
     assert "balance: waiting for the reports of shards 7, nodes " in world.propose().idle
 
 

@@ -99,7 +99,7 @@ def test_an_idle_node_on_a_full_host_leads_no_half():
     assert len(watch(busy(spare=70))[0]) == 1
 
 
-def test_a_node_of_an_older_release_leads_no_half():
+def test_a_node_that_reports_no_spare_cpu_leads_no_half():
     """Its host may be full. A busier node that reports is chosen instead."""
     world = busy(spare=None)
     assert "node 2 does not report the spare CPU" in refused(world)

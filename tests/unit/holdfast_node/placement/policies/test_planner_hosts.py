@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 from holdfast.errors import Reason
-from holdfast_node.feature_levels import FIVE_REPLICAS_LEVEL
 from holdfast_node.placement import commands as c
 from holdfast_node.placement.admin_plans import AdminPlanner
 from holdfast_node.placement.cluster import Namespace, PlannerRule
@@ -148,7 +147,8 @@ def test_a_shard_gets_as_many_replicas_as_the_hosts_permit(hosts, replicas, resu
     (part,) = new_namespace(world.state, world.loads, world.now_ms, Namespace("n", replicas=replicas)).shards
 
     assert hosts_of(world, part.replicas) == result
-    assert layout(world) == [result]
+    (grown,) = layout(world)  # where the placement group is breaks the tie between hosts
+    assert sorted(map(grown.count, grown)) == sorted(map(result.count, result))
 
 
 def test_five_replicas_become_three_only_if_the_other_hosts_lack_nodes():
@@ -163,7 +163,6 @@ def test_five_replicas_become_three_only_if_the_other_hosts_lack_nodes():
 
 def test_the_placement_group_does_not_shrink_onto_two_hosts():
     world = on_hosts("abcab", (1, 2, 3))
-    world.state.level = FIVE_REPLICAS_LEVEL
     world.run()
     world.nodes[3] = LOST
     world.run()

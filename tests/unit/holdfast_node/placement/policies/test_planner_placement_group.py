@@ -5,16 +5,14 @@ from __future__ import annotations
 from collections import Counter
 
 import pytest
-from holdfast_node.feature_levels import FIVE_REPLICAS_LEVEL
 from holdfast_node.placement import commands as c
 from holdfast_node.placement.policies.reported_loads import NodeLoad
 
 from tests.placement_world import cluster
 
 
-def settled(nodes, zones=0, level=FIVE_REPLICAS_LEVEL):
+def settled(nodes, zones=0):
     world = cluster(nodes, zones=zones)
-    world.state.level = level
     world.run()
     return world
 
@@ -25,15 +23,9 @@ def test_it_grows_with_the_cluster(nodes, replicas):
     assert len(settled(nodes).state.placement.replicas) == replicas
 
 
-def test_it_stays_at_three_while_an_older_node_could_lead():
-    """That node would shrink it again."""
-    assert len(settled(5, level=FIVE_REPLICAS_LEVEL - 1).state.placement.replicas) == 3
-
-
 def test_it_survives_the_loss_of_any_zone():
     """Also if its first three nodes were in one."""
     world = cluster(9)
-    world.state.level = FIVE_REPLICAS_LEVEL
     for node in range(1, 10):
         world.state.apply(c.SetNode(node, zone=f"z{(node - 1) // 3}"))
     world.run()
@@ -81,7 +73,7 @@ def test_it_leaves_lost_nodes_and_grows_again_when_they_return():
 def test_it_does_not_grow_while_one_of_its_nodes_is_down():
     """The plan could not end."""
     world = cluster(5)
-    world.state.level, world.nodes[3] = FIVE_REPLICAS_LEVEL, NodeLoad(down_ms=5000)
+    world.nodes[3] = NodeLoad(down_ms=5000)
     world.run()
 
     assert world.state.placement.replicas == (1, 2, 3)

@@ -24,15 +24,16 @@ def on_stream(folder: Path, scenario: Scenario, **raw: Any) -> Any:
 
 
 async def stamped(call: Any, welcome: pb.Welcome) -> int:
-    """Waits for leaders, then returns a `not_after` for writes."""
+    """Waits until all shards take writes, then returns a `not_after` for writes."""
     until = welcome.stamps[0].stamp_ms + 5000
     for group, probe in enumerate(s.start or b"a" for s in welcome.map.shards):
         sequence = 1000 * (group + 1)
         refused = True
-        async with waiting_until("the node serves a read"):
+        async with waiting_until("the node takes a write"):
             while refused:
                 sequence += 1
-                await call.write(frame(get(sequence, probe)))
+                nothing = pb.Operation(sequence=sequence, key=probe, not_after_ms=until, delete=pb.Delete())
+                await call.write(frame(nothing))
                 refused = (await results_of(call, 1))[sequence].HasField("error")
     return until
 

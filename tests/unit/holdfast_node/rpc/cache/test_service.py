@@ -20,7 +20,6 @@ from holdfast.v1 import placement_pb2 as placement
 from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 from holdfast_node import limits
-from holdfast_node.node.forwarder import FORWARDED_KEY
 from holdfast_node.requests.call import Call, StatusError
 
 from tests.one_node import config_of, error_of, free_ports, led, one_node
@@ -178,14 +177,9 @@ def test_any_node_answers_a_unary_call(tmp_path: Path) -> None:
             followers = [i for i in range(3) if i + 1 != leader]
             put = await stubs[followers[0]].Put(pb.PutRequest(key=KEY, value_text="v"))
             values = [(await stub.Get(pb.GetRequest(key=KEY))).item.value for stub in stubs]
-            code, problem = await refusal(
-                stubs[followers[1]].Put(pb.PutRequest(key=KEY), metadata=((FORWARDED_KEY, "1"),))
-            )
 
             assert put.header.node == leader
             assert values == [b"v"] * 3
-            assert (code, problem.reason) == (grpc.StatusCode.UNAVAILABLE, Reason.NOT_LEADER)
-            assert problem.leader == nodes[leader - 1]["address"]
 
     asyncio.run(main())
 

@@ -196,10 +196,7 @@ def test_a_proposal_for_the_placement_group_is_shown_like_others() -> None:
 
 
 def test_keys_can_be_given_as_text() -> None:
-    """They are converted to bytes first, because older nodes know no text fields.
-
-    Text and bytes exclude each other.
-    """
+    """Text and bytes exclude each other."""
     split = pb.SplitShardRequest(group=2, key_text="ä")
     create = pb.CreateNamespaceRequest(cuts_text=["g", "ö"])
     both = pb.CreateNamespaceRequest(cuts=[b"a"], cuts_text=["g"])
@@ -212,14 +209,11 @@ def test_keys_can_be_given_as_text() -> None:
     assert refusal(lambda: convert.convert_text(both)).field == "cuts_text"
 
 
-def test_the_default_policy_is_clock_below_its_feature_level() -> None:
-    """A name is kept, so that the request is refused for its level. An unknown one lists the known."""
+def test_the_default_policy_is_stored_by_its_name_and_clock_by_none() -> None:
+    """The error for an unknown name lists the known."""
 
-    def stored(name: str, level: int) -> str:
-        return convert.requested_namespace(
-            pb.Namespace(name="jobs", eviction_policy=name), level
-        ).eviction_policy
+    def stored(name: str) -> str:
+        return convert.requested_namespace(pb.Namespace(name="jobs", eviction_policy=name)).eviction_policy
 
-    assert [stored(name, 4) for name in ("default", "clock", "", "lru")] == ["adaptive", "", "", "lru"]
-    assert [stored(name, 3) for name in ("default", "clock", "", "lru")] == ["", "", "", "lru"]
-    assert "adaptive, lru, lfu" in refusal(lambda: stored("arc", 4)).message
+    assert [stored(name) for name in ("default", "clock", "", "lru")] == ["adaptive", "", "", "lru"]
+    assert "adaptive, lru, lfu" in refusal(lambda: stored("arc")).message

@@ -24,30 +24,11 @@ def indexes(found: pb.ListReplicasResponse) -> list[int]:
     return [replica.applied_index for replica in (*found.replicas, *found.placement)]
 
 
-def test_a_single_request_gets_no_digests(tmp_path: Path) -> None:
-    """Neither one that says so, nor one as release 0.1 sends it."""
-
+def test_a_request_that_does_not_ask_for_digests_gets_none(tmp_path: Path) -> None:
     async def scenario(stub: Any) -> None:
-        assert not any(digests(await stub.ListReplicas(pb.ListReplicasRequest())))
-        for _ in range(3):
-            assert not any(digests(await stub.ListReplicas(pb.ListReplicasRequest(digests=OMITTED))))
-
-    on_node(tmp_path, scenario)
-
-
-def test_cluster_check_of_release_0_1_gets_its_digests(tmp_path: Path) -> None:
-    """It repeats the empty request until all digests are there, and they equal those that others request."""
-
-    async def scenario(stub: Any) -> None:
-        async with asyncio.timeout(20):
-            while True:  # a new placement group is still writing, and a digest belongs to one index
-                while not all(digests(polled := await stub.ListReplicas(pb.ListReplicasRequest()))):
-                    pass
-                wanted = await stub.ListReplicas(pb.ListReplicasRequest(digests=INCLUDED))
-                if indexes(polled) == indexes(wanted):
-                    break
-
-        assert digests(polled) == digests(wanted)
+        for _ in range(20):
+            assert not any(digests(await stub.ListReplicas(pb.ListReplicasRequest())))
+        assert not any(digests(await stub.ListReplicas(pb.ListReplicasRequest(digests=OMITTED))))
 
     on_node(tmp_path, scenario)
 

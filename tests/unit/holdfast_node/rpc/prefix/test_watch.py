@@ -214,15 +214,6 @@ def test_a_wrong_request_is_refused_with_its_cause(tmp_path: Path) -> None:
     on_a_node(tmp_path, scenario)
 
 
-def test_it_needs_nodes_that_answer_probes(tmp_path: Path) -> None:
-    """Without proofs it could neither catch up nor notice a replica that is cut off."""
-
-    def scenario(channel: grpc.Channel) -> None:
-        assert "needs a finished upgrade" in PrefixClient().open(channel).end()[1]
-
-    on_a_node(tmp_path, scenario, initial_level=2)
-
-
 def test_the_watches_of_a_fleet_convert_a_change_once(tmp_path: Path) -> None:
     """If each did, a thousand of them would hold up the node for seconds."""
 
