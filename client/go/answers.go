@@ -41,7 +41,6 @@ func (s *stream) takeResponse(response *pb.StreamResponse, answered []*call) []*
 	now := time.Now()
 	s.liveness.hear(now, response.Pong)
 	s.client.setStored(response.Stored)
-	s.featureLevel = max(s.featureLevel, response.FeatureLevel)
 	if response.Throttled {
 		s.client.outages.throttle(0)
 	}

@@ -44,9 +44,6 @@ func (c *cacheCore) loadThroughNode(ctx context.Context, l *lookup) (data []byte
 			l.awaited++
 		}
 		switch waited := time.Since(l.began); {
-		case failure != nil && failure.isUnimplemented && !c.hasWriteBehind(l.key):
-			c.warn("values are not cached", "the node's release lacks Cache.Load")
-			return c.loadWithoutTicket(ctx, l, askedAt)
 		case failure != nil && failure.Reason == pb.Reason_REASON_WRONG_TYPE && !c.hasWriteBehind(l.key):
 			c.warn("a value is not cached", failure)
 			return c.loadWithoutTicket(ctx, l, askedAt)

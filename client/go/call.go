@@ -26,14 +26,13 @@ type call struct {
 	// operation travels on a stream. If the call has an exchange, only its identity is used.
 	operation pb.Operation
 	// exchange makes an attempt of a call that never takes a stream.
-	exchange func(*unaryAttempt) (*pb.Header, *Error)
-	name     string // of an exchange, for telemetry
-	key      []byte // decides the shard; nil: the call is about a range
-	level    Level
-	isWrite  bool
-	// isForDevice: its request also makes a retry count once, because older nodes and unary calls take no identity.
+	exchange      func(*unaryAttempt) (*pb.Header, *Error)
+	name          string // of an exchange, for telemetry
+	key           []byte // decides the shard; nil: the call is about a range
+	level         Level
+	isWrite       bool
 	isForDevice   bool
-	mayLoseAnswer bool   // an attempt of a device's write was sent where no session keeps its answer
+	unaryID       string // by which the unary attempts of a device's write count once
 	deletedPrefix string // of a write without a key
 	trace         traceHeaders
 
@@ -57,6 +56,7 @@ type call struct {
 	shard      *shard
 	reads      span // at the level Session
 	route      route
+	isUnary    bool
 	stream     *stream
 	lane       *lane
 	queueEntry *list.Element
@@ -200,9 +200,16 @@ func (c *Client) attempt(ctx context.Context, k *call) *Error {
 		return failure
 	}
 	s := k.route.link.stream
-	if k.needsUnary || s == nil || !k.route.isDirect && !s.forwards || !s.takes(k) {
+	if !k.mustKeepItsPath() {
+		k.isUnary = k.needsUnary || s == nil
+	}
+	if k.isUnary {
 		c.mu.Unlock()
 		return c.attemptUnary(ctx, k)
+	}
+	if s == nil {
+		c.mu.Unlock()
+		return refusal(pb.Reason_REASON_STOPPED, "%s refuses the stream, which a write in doubt needs", k.route.link.address)
 	}
 	if k.done == nil {
 		k.done = make(chan struct{}, 1)

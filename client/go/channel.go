@@ -127,6 +127,8 @@ func (ch channel) acquire(ctx context.Context, need reliance, options []grpc.Cal
 		return l, nil
 	case failure.cause != nil && ctx.Err() != nil:
 		return nil, status.Error(status.FromContextError(failure.cause).Code(), failure.Message)
+	case failure.isTooOld:
+		return nil, status.Error(codes.Unimplemented, failure.Message)
 	case ch.client.isClosed():
 		return nil, status.Error(codes.Canceled, failure.Message)
 	}

@@ -1,33 +1,29 @@
 package holdfast
 
 import (
-	"strings"
+	"crypto/rand"
 	"time"
 
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
 	pb "holdfast.invalid/holdfast/holdfastv1"
 )
 
-// deviceAnswersLevel is the feature level from which a session keeps the answer of a device's write for its retry.
-const deviceAnswersLevel = 8
+// idempotencyKeyLifetime is how long after the first attempt nodes are sure to recognise an idempotency key.
+const idempotencyKeyLifetime = time.Minute
 
 // deviceCall returns the call for an operation on a device's document.
 func deviceCall(name string, isWrite bool) *call {
 	return &call{key: []byte(name), isWrite: isWrite, isForDevice: true}
 }
 
-// takes reports whether the stream's node knows a call's operation.
-func (s *stream) takes(k *call) bool {
-	if k.operation.GetSyncDevice() != nil {
-		return s.writesDevices
-	}
-	return !k.isForDevice || s.takesDevices
-}
+// mustKeepItsPath reports whether a call must not change between the stream and unary calls. The session recognises the
+// retry of a device's write only on a stream, and unaryID only in a unary call.
+func (k *call) mustKeepItsPath() bool { return k.isForDevice && k.isInDoubt() }
 
 // prepareDeviceAttempt sets the fields of a device's request that may change from one attempt to the next.
-func (k *call) prepareDeviceAttempt(keepsAnswer bool) {
-	k.mayLoseAnswer = k.mayLoseAnswer || !keepsAnswer
+func (k *call) prepareDeviceAttempt() {
 	switch kind := k.operation.Kind.(type) {
 	case *pb.Operation_GetDevice:
 		kind.GetDevice.Level = pb.DevicesGetRequest_Level(k.level.level)
@@ -52,7 +48,10 @@ func (k *call) inDoubtForMs() uint32 {
 // sendDeviceOperation sends the same request to Devices. It adds what a frame would have carried.
 func (a *unaryAttempt) sendDeviceOperation() (header *pb.Header, failure *Error) {
 	k, namespace := a.call, a.client.config.Namespace
-	k.prepareDeviceAttempt(false)
+	k.prepareDeviceAttempt()
+	if k.isWrite && k.unaryID == "" {
+		k.unaryID = rand.Text()
+	}
 	header = &pb.Header{}
 	switch kind := proto.CloneOf(&k.operation).Kind.(type) {
 	case *pb.Operation_GetDevice:
@@ -66,23 +65,35 @@ func (a *unaryAttempt) sendDeviceOperation() (header *pb.Header, failure *Error)
 	case *pb.Operation_UpdateDevice:
 		request, response := kind.UpdateDevice, &pb.DevicesUpdateResponse{}
 		request.Namespace, request.WithToken = namespace, true
+		request.RequestId = k.unaryID
 		failure = a.invoke(pb.Devices_Update_FullMethodName, request, response)
 		k.result, header.Token = &pb.Result{UpdateDevice: response}, decodeToken(response.Token)
-		if failure != nil && request.Row != nil && strings.Contains(failure.Message, "unless reported or labels") {
-			failure.Message = "RowVersion needs feature level 7, and " + a.link.address + " runs an earlier release"
-		}
 	case *pb.Operation_DeleteDevice:
 		request, response := kind.DeleteDevice, &pb.DevicesDeleteResponse{}
 		request.Namespace, request.WithToken = namespace, true
-		failure = a.invoke(pb.Devices_Delete_FullMethodName, request, response)
+		failure = a.invokeDeviceDelete(request, response)
 		k.result, header.Token = &pb.Result{DeleteDevice: response}, decodeToken(response.Token)
 	case *pb.Operation_SyncDevice:
 		request, response := kind.SyncDevice, &pb.DevicesSyncResponse{}
 		request.Namespace = namespace
+		if request.Reported != "" { // Without a report, a second attempt is harmless.
+			request.RequestId = k.unaryID
+		}
 		failure = a.invoke(pb.Devices_Sync_FullMethodName, request, response)
 		k.result = &pb.Result{SyncDevice: response}
 	}
 	return header, failure
+}
+
+// invokeDeviceDelete sends unaryID as an idempotency key, because a deleted document cannot remember a request id.
+func (a *unaryAttempt) invokeDeviceDelete(request *pb.DevicesDeleteRequest, response *pb.DevicesDeleteResponse) *Error {
+	k := a.call
+	if k.isInDoubt() && time.Since(k.inDoubtSince) >= idempotencyKeyLifetime {
+		k.isFinal = true
+		return refusal(pb.Reason_REASON_TOO_LATE, "the delete has been in doubt for too long to be retried: read the device")
+	}
+	a.ctx = metadata.AppendToOutgoingContext(a.ctx, idempotencyKeyHeader, k.unaryID)
+	return a.invoke(pb.Devices_Delete_FullMethodName, request, response)
 }
 
 // fallsShort reports whether an answer is older than the one entry that its request has demanded. Only a leader gives

@@ -3,7 +3,6 @@ package holdfast
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"iter"
 	"time"
@@ -38,9 +37,6 @@ func (c *Client) SyncDevice(ctx context.Context, name string, sync DeviceSync) (
 	}
 	request := &pb.DevicesSyncRequest{
 		Device: name, Since: sync.Since, Reported: reported, Replace: sync.Replace, Sequence: sync.Sequence,
-	}
-	if reported != "" {
-		request.RequestId = rand.Text()
 	}
 	k := deviceCall(name, true)
 	k.operation.Kind = &pb.Operation_SyncDevice{SyncDevice: request}

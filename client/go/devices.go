@@ -3,7 +3,6 @@ package holdfast
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"slices"
 	"strings"
@@ -45,7 +44,7 @@ type DeviceUpdate struct {
 	Replace bool
 	// RowVersion is the version of the database row from which Desired was read. Desired then replaces the device's own
 	// values, and Labels, if given, all labels, unless the document has a newer version. A row with neither values
-	// nor labels is deleted. It needs feature level 7, and 8 with Labels.
+	// nor labels is deleted.
 	RowVersion *uint64
 	// Live says that the row exists although it is empty, so that the device gets the defaults of its groups.
 	Live bool
@@ -169,7 +168,7 @@ func (c *Client) UpdateDevice(
 }
 
 // ResetDevice removes a device's own values at these paths of Desired, such as "net/mtu". Each field then has the
-// default of the device's group, or disappears. It needs feature level 8.
+// default of the device's group, or disappears.
 func (c *Client) ResetDevice(
 	ctx context.Context, name string, paths []string, conditions ...DeviceCondition,
 ) (UpdatedDevice, error) {
@@ -187,7 +186,7 @@ func (c *Client) sendUpdate(
 	ctx context.Context, request *pb.DevicesUpdateRequest, conditions []DeviceCondition,
 ) (UpdatedDevice, error) {
 	condition := combineConditions(conditions)
-	request.IfRevision, request.IfVersion, request.RequestId = condition.revision, condition.version, rand.Text()
+	request.IfRevision, request.IfVersion = condition.revision, condition.version
 	k := deviceCall(request.Device, true)
 	k.operation.Kind = &pb.Operation_UpdateDevice{UpdateDevice: request}
 	if failure := c.do(ctx, k); failure != nil {
@@ -204,36 +203,19 @@ func (c *Client) sendUpdate(
 
 // DeleteDevice deletes the document of a device, and reports whether there was one. If there is none, a call with a
 // condition does nothing, and one without still makes the device drop its settings, and deletes its row of
-// write-behind. It reads the document first, so it needs the permission to read.
+// write-behind. However often the delete is retried, it takes effect once.
 func (c *Client) DeleteDevice(ctx context.Context, name string, conditions ...DeviceCondition) (bool, error) {
-	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, c.config.Timeout)
-		defer cancel()
-	}
-	document, failure := c.getDocument(ctx, name, Linearizable, pb.DevicesGetRequest_VIEW_DESIRED)
-	if failure != nil {
+	if failure := checkText("the device's name", name); failure != nil {
 		return false, failure
 	}
 	condition := combineConditions(conditions)
-	if document == nil && (condition.revision != nil || condition.version != nil) {
-		return false, nil
-	}
-	request := &pb.DevicesDeleteRequest{
-		Device:     name,
-		IfRevision: condition.revision,
-		IfVersion:  condition.version,
-		CreatedMs:  document.GetCreatedMs(), // An attempt that arrives late must spare the next document of this name.
-	}
-	if document == nil {
-		request.Uncached, request.CreatedMs = true, 1 // With this time, an older node deletes nothing.
-	}
+	request := &pb.DevicesDeleteRequest{Device: name, IfRevision: condition.revision, IfVersion: condition.version}
 	k := deviceCall(name, true)
 	k.operation.Kind = &pb.Operation_DeleteDevice{DeleteDevice: request}
 	if failure := c.do(ctx, k); failure != nil {
 		return false, failure
 	}
-	return k.result.GetDeleteDevice().GetDeleted() || (document != nil && k.isInDoubt() && k.mayLoseAnswer), nil
+	return k.result.GetDeleteDevice().GetDeleted(), nil
 }
 
 func newSection(section *pb.DeviceSection) Section {

@@ -1,7 +1,9 @@
 package holdfast
 
 import (
+	"context"
 	"encoding/json"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -12,18 +14,19 @@ import (
 	pb "holdfast.invalid/holdfast/holdfastv1"
 )
 
-func TestADeviceUpdateLeavesAFrozenNodeAndCountsOnce(t *testing.T) {
+func TestAUnaryDeviceUpdateLeavesAFrozenNodeAndCountsOnce(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
 		client := cluster.connect(1)
 		cluster.change(frozen, 1)
 		update := start(func() (UpdatedDevice, error) {
-			return client.UpdateDevice(t.Context(), "lamp", DeviceUpdate{Desired: map[string]int{"level": 8}}, IfVersion(0))
+			return client.UpdateDevice(withOwnToken(t), "lamp", DeviceUpdate{Desired: map[string]int{"level": 8}}, IfVersion(0))
 		})
 		first := cluster.next().message.(*pb.DevicesUpdateRequest)
 		equalMessage(t, "the request", first, &pb.DevicesUpdateRequest{
 			Namespace: testNamespace, Device: "lamp", Desired: `{"level":8}`, IfVersion: new(uint32(0)),
 			RequestId: first.RequestId, FirstAttempt: true, WithToken: true,
 		})
+		equal(t, "having a request id", first.RequestId != "", true)
 		retry := cluster.next()
 		second := retry.message.(*pb.DevicesUpdateRequest)
 		equal(t, "using the frozen node", retry.node == 1, false)
@@ -32,7 +35,7 @@ func TestADeviceUpdateLeavesAFrozenNodeAndCountsOnce(t *testing.T) {
 		retry.reply(&pb.DevicesUpdateResponse{Token: encodeToken(tokenWith(groupEntry(1, 5)))})
 		update.succeeds(t)
 
-		go client.GetDevice(t.Context(), "lamp", Session)
+		go client.GetDevice(withOwnToken(t), "lamp", Session)
 		read := cluster.next().message.(*pb.DevicesGetRequest)
 		equalMessage(t, "the token", decodeToken(read.Token), tokenWith(groupEntry(1, 5)))
 	})
@@ -42,14 +45,14 @@ func TestASessionReadIsNotOlderThanAFailedCondition(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
 		client := cluster.connect(1)
 		update := start(func() (UpdatedDevice, error) {
-			return client.UpdateDevice(t.Context(), "lamp", DeviceUpdate{Desired: struct{}{}}, IfVersion(1))
+			return client.UpdateDevice(withOwnToken(t), "lamp", DeviceUpdate{Desired: struct{}{}}, IfVersion(1))
 		})
 		details := &pb.Error{Reason: pb.Reason_REASON_CONDITION_FAILED, Outcome: Refused}
 		cluster.next().end <- must(status.New(codes.FailedPrecondition, "").WithDetails(details)).Err()
 		update.fails(t, pb.Reason_REASON_CONDITION_FAILED, Refused)
 
 		go client.GetDevice(t.Context(), "lamp", Session)
-		equal(t, "the level", cluster.next().message.(*pb.DevicesGetRequest).Level, pb.DevicesGetRequest_LEVEL_UNSPECIFIED)
+		equal(t, "the level", cluster.next().operation().GetGetDevice().Level, pb.DevicesGetRequest_LEVEL_UNSPECIFIED)
 	})
 }
 
@@ -63,7 +66,7 @@ func TestASessionReadIsNotOlderThanAWatchedDevice(t *testing.T) {
 		}()
 		token := tokenWith(groupEntry(1, 5))
 		cluster.next().send(&pb.DevicesWatchResponse{Point: "one", Token: encodeToken(token)})
-		equalMessage(t, "the token", decodeToken(cluster.next().message.(*pb.DevicesGetRequest).Token), token)
+		equalMessage(t, "the token", cluster.next().frame().Token, token)
 	})
 }
 
@@ -78,20 +81,6 @@ func TestAPatchMustBeAnObject(t *testing.T) {
 func TestTheErrorAboutAPatchShowsItsJSON(t *testing.T) {
 	_, failure := encodePatch("Desired", json.RawMessage("[1]"))
 	equal(t, "showing the JSON in "+failure.Message, strings.Contains(failure.Message, "[1]"), true)
-}
-
-func TestARetriedDeviceDeleteSparesTheNextDocument(t *testing.T) {
-	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
-		client := cluster.connect(1)
-		existed := make(chan bool)
-		go func() { existed <- must(client.DeleteDevice(t.Context(), "lamp")) }()
-		cluster.next().reply(&pb.DevicesGetResponse{Document: &pb.DeviceDocument{CreatedMs: 17}})
-		cluster.next().breakOff()
-		retry := cluster.next()
-		equal(t, "created_ms", retry.message.(*pb.DevicesDeleteRequest).CreatedMs, 17)
-		retry.reply(&pb.DevicesDeleteResponse{Deleted: false})
-		equal(t, "the result", <-existed, true)
-	})
 }
 
 func TestADeviceWatchNoticesAFrozenNodeAndResumes(t *testing.T) {
@@ -118,17 +107,14 @@ func TestADeviceWatchNoticesAFrozenNodeAndResumes(t *testing.T) {
 	})
 }
 
-func takingDevices(n *fakeNode) { n.welcome.TakesDevices = true }
-
 func TestDeviceCallsTravelInFramesAndReadTheirOwnWrites(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
-		cluster.change(takingDevices)
 		client := cluster.connect(1)
 		update := start(func() (UpdatedDevice, error) {
 			return client.UpdateDevice(t.Context(), "lamp", DeviceUpdate{Desired: struct{}{}, RowVersion: new(uint64(4))})
 		})
 		sent := cluster.next()
-		equal(t, "not_after_ms", sent.operation().NotAfterMs, 0)
+		equal(t, "having a time limit", sent.operation().NotAfterMs > 0, true)
 		equalMessage(t, "the row", sent.operation().GetUpdateDevice().Row, &pb.DeviceRow{Version: new(uint64(4)), Desired: "{}"})
 		sent.answer(&pb.Answers{Token: groupEntry(1, 5)}, &pb.Result{UpdateDevice: &pb.DevicesUpdateResponse{}})
 		update.succeeds(t)
@@ -142,60 +128,90 @@ func TestDeviceCallsTravelInFramesAndReadTheirOwnWrites(t *testing.T) {
 	})
 }
 
-func TestADeviceUpdateKeepsItsRequestIDAtAnOlderNode(t *testing.T) {
+func startDeviceDelete(ctx context.Context, c *Client) pending {
+	return start(func() (bool, error) { return c.DeleteDevice(ctx, "lamp") })
+}
+
+func TestARetriedDeviceUpdateKeepsItsIdentityAndSaysThatItIsOne(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
-		cluster.change(takingDevices, 1)
 		client := cluster.connect(1)
 		cluster.change(frozen, 1)
-		go client.UpdateDevice(t.Context(), "lamp", DeviceUpdate{Desired: map[string]int{"level": 8}})
+		go client.UpdateDevice(t.Context(), "lamp", DeviceUpdate{Desired: struct{}{}})
 
-		first := cluster.next().operation().GetUpdateDevice()
-		second := cluster.next().message.(*pb.DevicesUpdateRequest)
-		equal(t, "the request id", second.RequestId, first.RequestId)
-		equal(t, "being marked as a retry", first.FirstAttempt && second.WaitedMs > 0 && !second.FirstAttempt, true)
+		first := cluster.next().operation()
+		equalMessage(t, "the request", first.GetUpdateDevice(), &pb.DevicesUpdateRequest{
+			Device: "lamp", Desired: "{}", FirstAttempt: true,
+		})
+		retry := cluster.next().operation()
+		equal(t, "the sequence", retry.Sequence, first.Sequence)
+		equal(t, "not_after_ms", retry.NotAfterMs, first.NotAfterMs)
+		request := retry.GetUpdateDevice()
+		equal(t, "being marked as a retry", request.WaitedMs > 0 && !request.FirstAttempt, true)
 	})
 }
 
-func TestARetriedDeviceDeleteKeepsItsIdentityAndTrustsTheAnswer(t *testing.T) {
+func TestADeviceDeleteIsOneOperationWhoseRetryKeepsItsIdentityAndTrustsTheAnswer(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
-		cluster.change(func(n *fakeNode) {
-			n.welcome.TakesDevices, n.welcome.WritesDevices, n.welcome.FeatureLevel = true, true, 8
-		})
 		client := cluster.connect(1)
 		existed := make(chan bool)
 		go func() { existed <- must(client.DeleteDevice(t.Context(), "lamp")) }()
-		found := &pb.DevicesGetResponse{Document: &pb.DeviceDocument{CreatedMs: 17}}
-		cluster.next().answer(&pb.Answers{}, &pb.Result{GetDevice: found})
 		first := cluster.next()
+		equalMessage(t, "the request", first.operation().GetDeleteDevice(), &pb.DevicesDeleteRequest{Device: "lamp"})
+		equal(t, "having a time limit", first.operation().NotAfterMs > 0, true)
 		first.breakOff()
 		retry := cluster.next()
-		equal(t, "having a time limit", first.operation().NotAfterMs > 0, true)
 		equalMessage(t, "the retry", retry.operation(), first.operation())
 		retry.answer(&pb.Answers{}, &pb.Result{DeleteDevice: &pb.DevicesDeleteResponse{}})
 		equal(t, "the result", <-existed, false)
 	})
 }
 
-func TestADeviceDeleteTrustsTheAnswerOnceTheNodeHasAnnouncedTheUpgrade(t *testing.T) {
+func TestADeviceWriteInDoubtOnAStreamWaitsForAStream(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
-		cluster.change(func(n *fakeNode) {
-			n.welcome.TakesDevices, n.welcome.WritesDevices, n.welcome.FeatureLevel = true, true, 8
-		})
-		cluster.change(func(n *fakeNode) { n.welcome.FeatureLevel = 7 }, 1)
+		cluster.change(blackHole, 2, 3)
+		deletion := startDeviceDelete(within(t, time.Minute), cluster.connect(1))
+		first := cluster.next()
+		cluster.restart(refusingStreams)
+		time.Sleep(time.Second)
+		equal(t, "the number of unary calls", len(cluster.arrived()), 0)
+
+		cluster.change(func(n *fakeNode) { n.refusal = nil })
+		retry := cluster.next()
+		equalMessage(t, "the retry", retry.operation(), first.operation())
+		retry.succeed()
+		deletion.succeeds(t)
+	})
+}
+
+func TestAUnaryDeviceDeleteInDoubtStaysUnaryUnderOneIdempotencyKey(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		cluster.change(refusingStreams)
 		client := cluster.connect(1)
-		existed := make(chan bool)
-		go func() {
-			must(client.UpdateDevice(t.Context(), "lamp", DeviceUpdate{Desired: map[string]int{"level": 8}}))
-			existed <- must(client.DeleteDevice(t.Context(), "lamp"))
-		}()
-		update := cluster.next()
-		cluster.change(func(n *fakeNode) { n.welcome.FeatureLevel = 8 })
-		update.send(&pb.StreamResponse{Pong: true, FeatureLevel: 8})
-		update.answer(&pb.Answers{}, &pb.Result{UpdateDevice: &pb.DevicesUpdateResponse{}})
-		found := &pb.DevicesGetResponse{Document: &pb.DeviceDocument{CreatedMs: 17}}
-		cluster.next().answer(&pb.Answers{}, &pb.Result{GetDevice: found})
-		cluster.next().breakOff()
-		cluster.next().answer(&pb.Answers{}, &pb.Result{DeleteDevice: &pb.DevicesDeleteResponse{}})
-		equal(t, "the result", <-existed, false)
+		deletion := startDeviceDelete(within(t, time.Minute), client)
+		first := cluster.next()
+		equal(t, "the method", first.method, pb.Devices_Delete_FullMethodName)
+		equal(t, "the number of idempotency keys", len(first.idempotencyKeys()), 1)
+
+		cluster.change(func(n *fakeNode) { n.refusal = nil })
+		retry := cluster.next()
+		equal(t, "the method of the retry", retry.method, pb.Devices_Delete_FullMethodName)
+		equal(t, "keeping the key", slices.Equal(retry.idempotencyKeys(), first.idempotencyKeys()), true)
+		retry.reply(&pb.DevicesDeleteResponse{})
+		deletion.succeeds(t)
+
+		startDeviceDelete(withOwnToken(t), client)
+		equal(t, "using the key again", slices.Equal(cluster.next().idempotencyKeys(), first.idempotencyKeys()), false)
+	})
+}
+
+func TestAUnaryDeviceDeleteIsNotRetriedOnceNodesMayHaveForgottenItsKey(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		ctx, cancel := context.WithTimeout(withOwnToken(t), 5*idempotencyKeyLifetime)
+		defer cancel()
+		deletion := startDeviceDelete(ctx, cluster.connect(1))
+		time.Sleep(idempotencyKeyLifetime)
+		equal(t, "being retried at first", len(cluster.arrived()) > 1, true)
+		deletion.fails(t, pb.Reason_REASON_TOO_LATE, Unknown)
+		equal(t, "the number of later attempts", len(cluster.arrived()), 0)
 	})
 }

@@ -25,8 +25,8 @@ type Error struct {
 	// Details is what a node answered, such as the current revision of a key. It is nil if no node did.
 	Details *pb.Error
 
-	cause           error
-	isUnimplemented bool // the node lacks the method
+	cause    error
+	isTooOld bool // the cluster is below levelMin
 }
 
 func (e *Error) Error() string {
@@ -80,9 +80,7 @@ func rpcError(address string, err error) *Error {
 	state := status.Convert(err)
 	for _, detail := range state.Details() {
 		if details, ok := detail.(*pb.Error); ok {
-			failure := nodeError(details)
-			failure.isUnimplemented = state.Code() == codes.Unimplemented
-			return failure
+			return nodeError(details)
 		}
 	}
 	failure := &Error{Reason: pb.Reason_REASON_STOPPED, Outcome: Unknown, Message: address + ": " + state.Message()}
@@ -90,7 +88,7 @@ func rpcError(address string, err error) *Error {
 	case codes.DeadlineExceeded:
 		failure.Reason = pb.Reason_REASON_DEADLINE
 	case codes.Unimplemented:
-		failure.Reason, failure.isUnimplemented = pb.Reason_REASON_INVALID, true
+		failure.Reason = pb.Reason_REASON_INVALID
 	case codes.Unauthenticated:
 		failure.Reason = pb.Reason_REASON_UNAUTHENTICATED
 	case codes.PermissionDenied:

@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/proto"
@@ -144,7 +145,7 @@ func newWelcome(node uint32) *pb.Welcome {
 		Incarnation:       7,
 		Node:              node,
 		FramesInFlightMax: 64,
-		Forwards:          true,
+		FeatureLevel:      levelMin,
 		Stamps:            []*pb.GroupStamp{{Group: 1, StampMs: testStampMs}, {Group: 2, StampMs: testStampMs}},
 		Map: &pb.ShardMap{Epoch: 1, Shards: []*pb.Shard{
 			{Namespace: testNamespace, End: []byte("m"), Group: 1, Leader: 1, Replicas: replicas},
@@ -176,9 +177,14 @@ func (f *fakeCluster) change(alter func(*fakeNode), ids ...uint32) {
 	}
 }
 
-func frozen(n *fakeNode)     { n.isFrozen = true }
-func blackHole(n *fakeNode)  { n.isBlackHole = true }
-func oldRelease(n *fakeNode) { n.welcome.Forwards = false }
+func frozen(n *fakeNode)          { n.isFrozen = true }
+func blackHole(n *fakeNode)       { n.isBlackHole = true }
+func refusingStreams(n *fakeNode) { n.refusal = status.Error(codes.Unauthenticated, "no token") }
+
+// withOwnToken returns a context whose calls are unary.
+func withOwnToken(t *testing.T) context.Context {
+	return metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer own")
+}
 
 // connect returns a client whose endpoints are these nodes, once it has all the streams that it can get.
 func (f *fakeCluster) connect(nodes ...uint32) *Client {
@@ -305,6 +311,10 @@ func (n *fakeNode) readFrames(template received) {
 func (r *received) frame() *pb.StreamRequest { return r.message.(*pb.StreamRequest) }
 
 func (r *received) operation() *pb.Operation { return r.frame().Operations[0] }
+
+func (r *received) idempotencyKeys() []string {
+	return metadata.ValueFromIncomingContext(r.call.Context(), idempotencyKeyHeader)
+}
 
 func (r *received) send(response proto.Message) {
 	r.sending.Lock()

@@ -100,15 +100,13 @@ func (s *stream) buildFrame(builder *frameBuilder, now time.Time) *pb.StreamRequ
 			s.fail(k, interrupted(context.DeadlineExceeded, "while the call waited in the client"))
 			continue
 		}
-		if k.isWrite && (!k.isForDevice || s.writesDevices) {
+		if k.isWrite {
 			c.identify(k)
 		} else {
-			c.writes.remove(k)
-			k.operation.Sequence, k.operation.NotAfterMs = c.writes.nextSequence(), 0
+			k.operation.Sequence = c.writes.nextSequence()
 		}
 		if k.isForDevice {
-			k.prepareDeviceAttempt(s.featureLevel >= deviceAnswersLevel)
-			k.origin = c.session.origin
+			k.prepareDeviceAttempt()
 		}
 		s.sent[k.operation.Sequence] = sentOperation{call: k, frame: sent, lane: k.lane}
 		k.lane.unanswered++

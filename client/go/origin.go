@@ -17,9 +17,8 @@ type origin struct {
 	incarnation uint64
 }
 
-// welcomeOrigin gives a node that names no incarnation the first one, as later releases do.
 func welcomeOrigin(welcome *pb.Welcome) origin {
-	return origin{cluster: welcome.ClusterId, incarnation: max(welcome.Incarnation, 1)}
+	return origin{cluster: welcome.ClusterId, incarnation: welcome.Incarnation}
 }
 
 func tokenOrigin(token *pb.Token) origin {

@@ -94,7 +94,7 @@ func TestAWriteInDoubtAsksANodeWithoutAStreamForItsCluster(t *testing.T) {
 		cluster.change(blackHole, 2, 3)
 		put := startPut(t.Context(), cluster.connect(1), "a")
 		cluster.next()
-		cluster.restart(func(n *fakeNode) { n.refusal = status.Error(codes.Unauthenticated, "no token") })
+		cluster.restart(refusingStreams)
 		question := cluster.next()
 		equal(t, "the method", question.method, pb.Cache_Get_FullMethodName)
 		question.reply(&pb.GetResponse{Header: &pb.Header{Token: &pb.Token{ClusterId: "other"}}})

@@ -161,18 +161,22 @@ func (c *Client) establish(p *peer, l *link) *Error {
 	}
 }
 
-// admit puts a new stream to use, unless its node is of another cluster. It takes the lock.
+// admit puts a new stream to use, unless its node is of another cluster or that is too old. It takes the lock.
 func (c *Client) admit(p *peer, s *stream) *Error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	welcome := s.welcome
 	p.wasTried = true
 	p.origin = s.origin
-	if p.origin != c.session.origin {
-		if !c.shouldFollow(p) {
-			return refusal(pb.Reason_REASON_STOPPED, "%s belongs to cluster %q (incarnation %d), not to %q (%d)", p.name,
-				p.origin.cluster, p.origin.incarnation, c.session.origin.cluster, c.session.origin.incarnation)
-		}
+	isOtherCluster := p.origin != c.session.origin
+	if isOtherCluster && !c.shouldFollow(p) {
+		return refusal(pb.Reason_REASON_STOPPED, "%s belongs to cluster %q (incarnation %d), not to %q (%d)", p.name,
+			p.origin.cluster, p.origin.incarnation, c.session.origin.cluster, c.session.origin.incarnation)
+	}
+	if failure := checkLevel(p.name, welcome.FeatureLevel); failure != nil {
+		return failure
+	}
+	if isOtherCluster {
 		c.follow(p.origin)
 	}
 	now := time.Now()
@@ -202,7 +206,7 @@ func (c *Client) noteConnectFailure(p *peer, failure *Error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	isSilent := failure.Reason == pb.Reason_REASON_DEADLINE
-	isNews := p.failure == nil || p.isSilent != isSilent || p.hasTLSMismatch != (mismatch != nil)
+	isNews := p.failure == nil || p.isSilent != isSilent || p.hasTLSMismatch != (mismatch != nil) || failure.isTooOld
 	p.failure = failure
 	p.isSilent = isSilent
 	p.hasTLSMismatch = mismatch != nil
@@ -234,6 +238,11 @@ func (c *Client) hopeless() *Error {
 	}
 	if !c.hasConnected && c.allEndpoints(func(p *peer) bool { return p.hasTLSMismatch }) {
 		return invalid("%s", c.describeEndpoints())
+	}
+	for _, each := range c.endpoints {
+		if p := c.peers[each.address]; p != nil && p.failure != nil && p.failure.isTooOld {
+			return p.failure
+		}
 	}
 	return nil
 }

@@ -138,8 +138,7 @@ func foreignTokenError() *Error {
 }
 
 // SessionToken returns what this client has read, written, watched and merged, for MergeSessionToken of a client in
-// any language. It lacks what came without a token: watches and devices at nodes of release 0.4.0, and the failed
-// conditions of devices.
+// any language. It lacks what came without a token, such as the failed conditions of devices.
 func (c *Client) SessionToken() ([]byte, error) {
 	c.mu.Lock()
 	token := c.session.token(everywhere)

@@ -19,20 +19,16 @@ const (
 // A call on a stream is either in its queue or among the sent ones. Whoever takes it out signals its channel done,
 // unless the caller itself withdraws it.
 type stream struct {
-	client        *Client
-	link          *link
-	rpc           pb.Cache_StreamClient
-	welcome       *pb.Welcome // until the stream is in use
-	name          string      // of the endpoint
-	openedAt      time.Time
-	node          uint32
-	origin        origin
-	forwards      bool
-	takesDevices  bool
-	writesDevices bool
-	featureLevel  uint32
-	takesTraces   bool
-	apiToken      string // with which it was opened
+	client      *Client
+	link        *link
+	rpc         pb.Cache_StreamClient
+	welcome     *pb.Welcome // until the stream is in use
+	name        string      // of the endpoint
+	openedAt    time.Time
+	node        uint32
+	origin      origin
+	takesTraces bool
+	apiToken    string // with which it was opened
 
 	queue  queue
 	window window
@@ -99,10 +95,6 @@ func (s *stream) greet() error {
 	}
 	s.node = s.welcome.Node
 	s.origin = welcomeOrigin(s.welcome)
-	s.forwards = s.welcome.Forwards
-	s.takesDevices = s.welcome.TakesDevices
-	s.writesDevices = s.welcome.WritesDevices
-	s.featureLevel = s.welcome.FeatureLevel
 	s.takesTraces = s.welcome.TakesTraces
 	s.window.limit = int(s.welcome.FramesInFlightMax)
 	roundTrip := time.Since(sentAt)

@@ -95,12 +95,11 @@ func TestAWriteWithALostAnswerIsRetriedUnchanged(t *testing.T) {
 	})
 }
 
-func TestARetryAtAnOldNodeIsAUnaryCallWithTheSameIdentity(t *testing.T) {
+func TestARetryWithAnotherTokenIsAUnaryCallWithTheSameIdentity(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
-		cluster.change(oldRelease)
 		put := startPut(t.Context(), cluster.connect(1), "a")
 		first := cluster.next()
-		first.breakOff()
+		first.refuse(pb.Reason_REASON_UNAUTHENTICATED)
 		second := cluster.next()
 		id := second.message.(*pb.PutRequest).RequestId
 		equal(t, "the sequence", id.Sequence, first.operation().Sequence)
@@ -112,11 +111,9 @@ func TestARetryAtAnOldNodeIsAUnaryCallWithTheSameIdentity(t *testing.T) {
 
 func TestUnaryCallsAreBounded(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
-		cluster.change(oldRelease)
-		cluster.change(blackHole, 1)
 		client := cluster.connect(3)
 		for range maxUnaryCalls + 10 {
-			go client.Get(t.Context(), "a")
+			go client.Get(withOwnToken(t), "a")
 		}
 		equal(t, "the number of calls", len(cluster.arrived()), maxUnaryCalls)
 	})
