@@ -78,9 +78,7 @@ final class CacheStore {
             }
         } catch (HoldfastException error) {
             read.currentAtNanos = System.nanoTime();
-            boolean isUnusable =
-                    LoadCalls.UNSUPPORTED.equals(error.details()) || error.reason() == Reason.REASON_WRONG_TYPE;
-            if (!isUnusable || hasWriteBehind(read.key)) throw error;
+            if (error.reason() != Reason.REASON_WRONG_TYPE || hasWriteBehind(read.key)) throw error;
             bypass(read, error.details().getMessage());
         }
     }

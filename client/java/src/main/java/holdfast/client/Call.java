@@ -107,9 +107,6 @@ abstract class Call<T> {
     /** How fresh it must be. Null: it is a write. */
     abstract Get freshness();
 
-    /** Makes an attempt as a call of its own, outside the stream. */
-    abstract void send(UnaryAttempt attempt);
-
     /** Whether it needs a sequence and a time limit of the session. */
     boolean needsIdentity() {
         return isWrite();
@@ -140,11 +137,6 @@ abstract class Call<T> {
     /** Whether other calls wait for it, so that it skips the limits on waiting and unary calls. */
     boolean isUrgent() {
         return false;
-    }
-
-    /** What the failure of a unary attempt means for this call. */
-    Types.Error interpret(Types.Error ofAttempt) {
-        return ofAttempt;
     }
 
     /** Releases its caller during an outage. Returns false if that needs the end of the call. */

@@ -9,9 +9,8 @@ import holdfast.v1.Types.Token;
  * @param incarnation changes when a cluster of this name is created again; 0: not known
  */
 record ClusterIdentity(String name, long incarnation) {
-    /** A node that names no incarnation gets the first one, as in later releases. */
     static ClusterIdentity of(Welcome welcome) {
-        return new ClusterIdentity(welcome.getClusterId(), Math.max(1, welcome.getIncarnation()));
+        return new ClusterIdentity(welcome.getClusterId(), welcome.getIncarnation());
     }
 
     static ClusterIdentity of(Token token) {

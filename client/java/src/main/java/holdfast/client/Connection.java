@@ -69,14 +69,6 @@ final class Connection {
     Window window;
 
     int node;
-    /** False for a node of release 0.4.0, which also sends no tokens for watches and devices. */
-    boolean forwards;
-    /** False for a node of release 0.5.0 or earlier, which serves devices only in unary calls. */
-    boolean takesDevices;
-    /** False for a node of release 0.6.0 or earlier, which refuses a time limit in the write of a device. */
-    boolean writesDevices;
-
-    int featureLevel;
     boolean takesTraces;
     /** It gets no new calls, and is closed when the others have their results. */
     boolean isRetired;
@@ -228,7 +220,6 @@ final class Connection {
             return;
         }
         liveness.heard(now, response.getPong());
-        featureLevel = Math.max(featureLevel, response.getFeatureLevel());
         if (response.hasStored() || response.getThrottled()) events.announced(response);
         for (var answers : response.getAnswersList()) events.answered(this, answers, now);
         if (response.getGoodbye()) events.saidGoodbye(this);
@@ -236,10 +227,6 @@ final class Connection {
 
     private void welcome(Welcome welcome, long now) {
         node = welcome.getNode();
-        forwards = welcome.getForwards();
-        takesDevices = welcome.getTakesDevices();
-        writesDevices = welcome.getWritesDevices();
-        featureLevel = welcome.getFeatureLevel();
         takesTraces = welcome.getTakesTraces();
         liveness = new Liveness(now, (now - openedAt) / HANDSHAKE_ROUND_TRIPS, link.silences);
         window = new Window(welcome.getFramesInFlightMax(), liveness.roundTripMs());

@@ -4,7 +4,7 @@ import com.google.protobuf.ByteString;
 import holdfast.v1.CacheOuterClass.Get;
 
 /** Waits for a node that answers, on behalf of a watch or a generated stub. It sends nothing. */
-final class ConnectionCall extends Call<Connection> {
+final class ConnectionCall extends UnaryCall<Connection> {
     ConnectionCall() {
         super(ByteString.EMPTY);
     }

@@ -91,7 +91,7 @@ final class DeviceSearch {
         });
     }
 
-    private static final class Page<Q, R> extends Call<R> {
+    private static final class Page<Q, R> extends UnaryCall<R> {
         private final String name;
         private final MethodDescriptor<Q, R> method;
         private final Q request;

@@ -35,7 +35,7 @@ public final class DeviceUpdate {
 
     /**
      * Replaces the device's own values with a row of your database, unless the document has a newer version of that
-     * row. Needs feature level 7. From level 8, {@link #andLabels} adds the row's labels, which replace all labels.
+     * row. {@link #andLabels} adds the row's labels, which replace all labels.
      *
      * @param rowVersion rises with each change of the row, including its deletion
      * @param desired a JSON object, which is empty for a deleted row
@@ -54,8 +54,7 @@ public final class DeviceUpdate {
     }
 
     /**
-     * Removes the device's own values. Each field then has the default of the device's group, or disappears. Needs
-     * feature level 8.
+     * Removes the device's own values. Each field then has the default of the device's group, or disappears.
      *
      * @param paths fields or objects of the desired settings, such as "net/mtu"
      */

@@ -63,19 +63,6 @@ public final class Devices {
             Instant created,
             Optional<Instant> heard,
             OptionalLong rowVersion) {
-        /** A document without a row version. */
-        public Document(
-                String device,
-                Content desired,
-                Content reported,
-                Content labels,
-                String delta,
-                long version,
-                Instant created,
-                Optional<Instant> heard) {
-            this(device, desired, reported, labels, delta, version, created, heard, OptionalLong.empty());
-        }
-
         private static Document of(DeviceDocument found) {
             return new Document(
                     found.getDevice(),
@@ -98,12 +85,7 @@ public final class Devices {
      * @param isCreated whether there was no document
      * @param isSuperseded whether the document has a newer version of the row, and was therefore left unchanged
      */
-    public record Updated(long version, long revision, boolean isCreated, boolean isSuperseded) {
-        /** An update that was not superseded. */
-        public Updated(long version, long revision, boolean isCreated) {
-            this(version, revision, isCreated, false);
-        }
-    }
+    public record Updated(long version, long revision, boolean isCreated, boolean isSuperseded) {}
 
     /**
      * The result of a count.
@@ -128,7 +110,7 @@ public final class Devices {
         return get(device, Options.LINEARIZABLE);
     }
 
-    /** Reads a document at a level. Nodes of release 0.4.0 always read linearizably. */
+    /** Reads a document at a level. */
     public Optional<Document> get(String device, Read read) {
         return find(device, read, View.VIEW_VALUES).map(Document::of);
     }

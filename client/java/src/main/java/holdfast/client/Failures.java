@@ -49,6 +49,11 @@ final class Failures {
                 .build();
     }
 
+    /** The failure of a call that the cluster's release cannot serve. */
+    static Types.Error unimplemented(String message) {
+        return invalid(METHOD, message);
+    }
+
     /** The failure of a gRPC call. Unless a node has explained it, the request may have been served. */
     static Types.Error of(Status status, Metadata trailers) {
         var failure = explain(status, trailers);

@@ -4,7 +4,7 @@ import com.google.protobuf.ByteString;
 import holdfast.v1.CacheOuterClass.Operation;
 import holdfast.v1.CacheOuterClass.Result;
 
-/** A call that travels in frames, unless its node is too old for that. */
+/** A call that travels in frames. */
 abstract class FramedCall<T> extends Call<T> {
     /** More than a node accepts. A larger operation could make its frame too large, which would end the stream. */
     static final int OPERATION_BYTES_MAX = 2 << 20;
@@ -12,9 +12,6 @@ abstract class FramedCall<T> extends Call<T> {
     FramedCall(ByteString key) {
         super(key);
     }
-
-    /** Whether the node's stream supports this kind of operation. */
-    abstract boolean isSupportedBy(Connection connection);
 
     /** Under which key the near cache holds the result of a read. */
     NearCache.Key nearKey() {
@@ -24,11 +21,6 @@ abstract class FramedCall<T> extends Call<T> {
     /** The operation for a frame. */
     abstract Operation encode();
 
-    /** The operation for a frame to this node. */
-    Operation encodeFor(Connection connection) {
-        return encode();
-    }
-
-    /** Takes the result of a successful attempt. Returns false if the call has a further step. */
-    abstract boolean accept(Result answer);
+    /** Takes the result of a successful attempt. */
+    abstract void accept(Result answer);
 }

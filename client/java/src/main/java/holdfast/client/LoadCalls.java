@@ -8,18 +8,13 @@ import holdfast.v1.CacheOuterClass.LoadRequest;
 import holdfast.v1.CacheOuterClass.LoadResponse;
 import holdfast.v1.ChangesGrpc;
 import holdfast.v1.ChangesOuterClass.ChangesWaitRequest;
-import holdfast.v1.Types;
-import holdfast.v1.Types.Reason;
 import java.util.concurrent.CompletableFuture;
 
 /** The unary calls of a {@link LoadingCache}. A Load that waited in a key's queue would block the Fill that it awaits. */
 final class LoadCalls {
-    static final Types.Error UNSUPPORTED =
-            Failures.refused(Reason.REASON_INVALID, "the node's release lacks Cache.Load: upgrade the cluster");
-
     private LoadCalls() {}
 
-    static final class Load extends Call<LoadResponse> {
+    static final class Load extends UnaryCall<LoadResponse> {
         private final LoadRequest.Builder request;
 
         Load(ByteString key, LoadRequest.Builder request) {
@@ -39,11 +34,6 @@ final class LoadCalls {
         }
 
         @Override
-        Types.Error interpret(Types.Error failure) {
-            return Failures.isUnimplemented(failure) ? UNSUPPORTED : failure;
-        }
-
-        @Override
         void send(UnaryAttempt attempt) {
             request.getKeyBuilder().setNamespace(attempt.namespace()).setKey(key);
             attempt.start(CacheGrpc.getLoadMethod(), request.build(), response -> {
@@ -55,7 +45,7 @@ final class LoadCalls {
     }
 
     /** Its result is whether the node has stored the value, or has renewed the ticket. */
-    static final class Fill extends Call<Boolean> {
+    static final class Fill extends UnaryCall<Boolean> {
         /** Ends the caller's wait during an outage. The call goes on, because other callers wait for it. */
         final CompletableFuture<Boolean> abandoned = new CompletableFuture<>();
 
@@ -110,7 +100,7 @@ final class LoadCalls {
     }
 
     /** Fails with UNKNOWN_CONSUMER unless a write-behind job stores the key. */
-    static final class JobCheck extends Call<Void> {
+    static final class JobCheck extends UnaryCall<Void> {
         private final WriteBehindPrefixes announced;
 
         JobCheck(ByteString key, WriteBehindPrefixes announced) {

@@ -7,7 +7,7 @@ import holdfast.v1.CacheOuterClass.Get;
 import holdfast.v1.CacheOuterClass.GetRequest;
 
 /** Reads a key, and deletes it if it holds a marker. Both steps are one write, so later calls of the key wait for both. */
-final class MarkerDeletion extends Call<Void> {
+final class MarkerDeletion extends UnaryCall<Void> {
     /** 0 until the marker has been read. */
     private long revision;
 

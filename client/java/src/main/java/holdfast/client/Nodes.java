@@ -142,11 +142,18 @@ final class Nodes implements Connection.Events {
         var link = connection.link;
         link.noteAttempt(named);
         boolean isNewCluster = !named.equals(cluster);
-        if (cluster != null && isNewCluster) {
-            if (!link.target.isGiven() || !hasReplacedCluster(named)) {
-                connection.end(Failures.refused(Reason.REASON_STOPPED, "it is of " + named + ", not of " + cluster));
-                return;
-            }
+        boolean isOtherCluster = cluster != null && isNewCluster;
+        if (isOtherCluster && !(link.target.isGiven() && hasReplacedCluster(named))) {
+            connection.end(Failures.refused(Reason.REASON_STOPPED, "it is of " + named + ", not of " + cluster));
+            return;
+        }
+        var tooOld = Floor.refusal(link.toString(), welcome.getFeatureLevel());
+        if (tooOld != null) {
+            connection.end(tooOld);
+            if (ready.isEmpty()) events.rejected(tooOld);
+            return;
+        }
+        if (isOtherCluster) {
             for (var other : List.copyOf(open)) {
                 if (other == connection || other.window == null) continue;
                 other.end(Failures.unknown(Reason.REASON_STOPPED, "the cluster was created again"));

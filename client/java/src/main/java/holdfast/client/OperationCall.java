@@ -1,29 +1,14 @@
 package holdfast.client;
 
 import com.google.protobuf.ByteString;
-import holdfast.v1.CacheGrpc;
-import holdfast.v1.CacheOuterClass.DeleteRequest;
 import holdfast.v1.CacheOuterClass.Get;
-import holdfast.v1.CacheOuterClass.GetRequest;
-import holdfast.v1.CacheOuterClass.GetResponse;
-import holdfast.v1.CacheOuterClass.Header;
-import holdfast.v1.CacheOuterClass.IncrementRequest;
-import holdfast.v1.CacheOuterClass.Key;
 import holdfast.v1.CacheOuterClass.Operation;
-import holdfast.v1.CacheOuterClass.PutRequest;
 import holdfast.v1.CacheOuterClass.Result;
-import holdfast.v1.CacheOuterClass.TouchRequest;
-import holdfast.v1.CacheOuterClass.TxnRequest;
 import holdfast.v1.Types;
 import java.util.List;
 import java.util.Locale;
 
-/**
- * An operation on one key, or a transaction.
- *
- * <p>Nodes of release 0.4.0 do not forward frames, so it also has a unary form. From that the node encodes the same
- * bytes as a frame would carry: fields by number, without defaults.
- */
+/** An operation on one key, or a transaction. */
 final class OperationCall extends FramedCall<Result> {
     static final int KEY_BYTES_MAX = 1024;
 
@@ -112,14 +97,8 @@ final class OperationCall extends FramedCall<Result> {
     }
 
     @Override
-    boolean isSupportedBy(Connection connection) {
-        return true;
-    }
-
-    @Override
-    boolean accept(Result answer) {
+    void accept(Result answer) {
         result = answer;
-        return true;
     }
 
     @Override
@@ -127,82 +106,5 @@ final class OperationCall extends FramedCall<Result> {
         var encoded = operation.toBuilder().setSequence(sequence).setNotAfterMs(notAfterMs);
         if (mustBeLinearizable) encoded.setGet(Options.LINEARIZABLE.get());
         return encoded.build();
-    }
-
-    @Override
-    void send(UnaryAttempt attempt) {
-        var name =
-                Key.newBuilder().setNamespace(attempt.namespace()).setKey(key).build();
-        switch (operation.getKindCase()) {
-            case GET -> get(attempt, name);
-            case PUT -> put(attempt, name);
-            case DELETE -> delete(attempt, name);
-            case INCREMENT -> increment(attempt, name);
-            case TOUCH -> touch(attempt, name);
-            case TXN -> commit(attempt);
-            default -> throw new IllegalStateException("no unary call for " + operation.getKindCase());
-        }
-    }
-
-    private void get(UnaryAttempt attempt, Key name) {
-        var request = GetRequest.newBuilder().setKey(name);
-        request.setGet(attempt.freshness(request::setToken));
-        attempt.start(
-                CacheGrpc.getGetMethod(),
-                request.build(),
-                response -> succeed(attempt, response.getHeader(), resultOf(response)));
-    }
-
-    private static Result.Builder resultOf(GetResponse response) {
-        var found = Result.newBuilder();
-        if (!response.getFound()) return found;
-        var item = response.getItem();
-        return found.setValue(item.getValue()).setRevision(item.getRevision()).setTtlMs(item.getTtlMs());
-    }
-
-    private void put(UnaryAttempt attempt, Key name) {
-        var request = PutRequest.newBuilder().setKey(name).setPut(operation.getPut());
-        request.setRequestId(attempt.requestId());
-        attempt.start(CacheGrpc.getPutMethod(), request.build(), response -> {
-            succeed(attempt, response.getHeader(), Result.newBuilder().setRevision(response.getRevision()));
-        });
-    }
-
-    private void delete(UnaryAttempt attempt, Key name) {
-        var request = DeleteRequest.newBuilder().setKey(name).setDelete(operation.getDelete());
-        request.setRequestId(attempt.requestId());
-        attempt.start(CacheGrpc.getDeleteMethod(), request.build(), response -> {
-            succeed(attempt, response.getHeader(), Result.newBuilder().setDeleted(response.getDeleted()));
-        });
-    }
-
-    private void increment(UnaryAttempt attempt, Key name) {
-        var request = IncrementRequest.newBuilder().setKey(name).setIncrement(operation.getIncrement());
-        request.setRequestId(attempt.requestId());
-        attempt.start(CacheGrpc.getIncrementMethod(), request.build(), response -> {
-            succeed(attempt, response.getHeader(), Result.newBuilder().setNumber(response.getNumber()));
-        });
-    }
-
-    private void touch(UnaryAttempt attempt, Key name) {
-        var request = TouchRequest.newBuilder().setKey(name).setTouch(operation.getTouch());
-        request.setRequestId(attempt.requestId());
-        attempt.start(CacheGrpc.getTouchMethod(), request.build(), response -> {
-            succeed(attempt, response.getHeader(), Result.newBuilder().setRevision(response.getRevision()));
-        });
-    }
-
-    private void commit(UnaryAttempt attempt) {
-        var request = TxnRequest.newBuilder().setNamespace(attempt.namespace()).setTxn(operation.getTxn());
-        request.setRequestId(attempt.requestId());
-        attempt.start(CacheGrpc.getTxnMethod(), request.build(), response -> {
-            succeed(attempt, response.getHeader(), Result.newBuilder().setTxn(response.getResult()));
-        });
-    }
-
-    private void succeed(UnaryAttempt attempt, Header header, Result.Builder found) {
-        attempt.learn(header);
-        result = found.build();
-        attempt.succeed();
     }
 }

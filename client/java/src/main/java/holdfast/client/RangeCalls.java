@@ -35,7 +35,7 @@ final class RangeCalls {
     }
 
     /** Reads one page. */
-    static final class Scan extends Call<ScanPage> {
+    static final class Scan extends UnaryCall<ScanPage> {
         private final ByteString prefix;
         private final ByteString from;
         private final Get freshness;
@@ -73,7 +73,7 @@ final class RangeCalls {
     }
 
     /** Deletes one page. */
-    static final class DeletePage extends Call<DeleteResponse> {
+    static final class DeletePage extends UnaryCall<DeleteResponse> {
         private final Delete delete;
 
         DeletePage(ByteString prefix, ByteString from) {

@@ -62,8 +62,8 @@ final class Results {
             if (isProof && !call.isWrite()) provenClaim = Math.max(provenClaim, call.latestClaim);
             if (!answers.hasToken()) pipeline.tokens.markUnproven(pipeline.sender.shardPositionsOf(call));
             call.servedAt = answers.getLevelValue();
-            if (call.accept(result)) succeeded(call);
-            else proceed(call);
+            call.accept(result);
+            succeeded(call);
         }
         if (provenClaim > 0) pipeline.tokens.prove(answers.getToken(), provenClaim);
     }

@@ -12,8 +12,6 @@ import java.util.Map;
 final class Router {
     /** The least time between two fetches of a map that is known to be outdated. */
     private static final long OUTDATED_MS = 200;
-    /** The same for a map that may be. */
-    private static final long SUSPECT_MS = 1000;
 
     private static final long FETCH_TIMEOUT_MS = 5000;
 
@@ -22,7 +20,7 @@ final class Router {
     private final GetMapRequest mapRequest;
     private int rotation;
     private boolean isFetching;
-    private long fetchedAt = -SUSPECT_MS;
+    private long fetchedAt = -OUTDATED_MS;
     private long fetchAt = Long.MAX_VALUE;
 
     Router(Nodes nodes, ShardTable shards, String namespace) {
@@ -74,7 +72,7 @@ final class Router {
     Shard answeredBy(long group, long stampMs, long now) {
         var shard = shards.ofGroup(group);
         shards.learnTime(shard, stampMs, now);
-        if (!shard.isKnown()) fetchMapWithin(OUTDATED_MS);
+        if (!shard.isKnown()) fetchMapSoon();
         return shard;
     }
 
@@ -83,19 +81,14 @@ final class Router {
         switch (failure.getReason()) {
             case REASON_NOT_LEADER -> {
                 if (shard.leader == answers.getNode() || answers.getLeader() != 0) shard.leader = answers.getLeader();
-                fetchMapWithin(OUTDATED_MS);
+                fetchMapSoon();
             }
             case REASON_WRONG_SHARD, REASON_UNKNOWN_NAMESPACE -> {
                 shard.leader = 0;
-                fetchMapWithin(OUTDATED_MS);
+                fetchMapSoon();
             }
             default -> {}
         }
-    }
-
-    /** Unary answers name no leader, so only the map can end a detour. */
-    void noteDetour() {
-        fetchMapWithin(SUSPECT_MS);
     }
 
     void tick(long now) {
@@ -118,8 +111,8 @@ final class Router {
                 failure -> isFetching = false); // the next misplaced call asks again
     }
 
-    private void fetchMapWithin(long ms) {
-        fetchAt = Math.min(fetchAt, fetchedAt + ms);
+    private void fetchMapSoon() {
+        fetchAt = Math.min(fetchAt, fetchedAt + OUTDATED_MS);
     }
 
     private void learn(ShardMap map) {

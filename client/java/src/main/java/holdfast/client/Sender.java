@@ -42,19 +42,15 @@ final class Sender {
         turn.shard = first.key.isEmpty() ? shards.ofGroup(0) : shards.locate(first.place(shards.units()));
         boolean mayGoDirectly = first instanceof FramedCall && turn.failedAt == null;
         var direct = mayGoDirectly ? pipeline.router.direct(first, turn.shard, now) : null;
-        if (direct != null && fitsFrames(first, direct)) {
+        if (direct != null) {
             direct.direct.add(turn);
             return;
         }
         var connection = pipeline.router.any(turn.shard, turn.failedAt, now);
         if (connection == null) awaitingNode.add(turn);
-        else if (fitsFrames(first, connection) && connection.forwards) connection.forwarded.add(turn);
+        else if (!(first instanceof UnaryCall<?> unary)) connection.forwarded.add(turn);
         else if (unaryCalls >= UNARY_CALLS_MAX && !first.isUrgent()) awaitingUnaryCall.add(turn);
-        else sendAlone(first, connection, now);
-    }
-
-    private static boolean fitsFrames(Call<?> call, Connection connection) {
-        return call instanceof FramedCall<?> framed && framed.isSupportedBy(connection);
+        else sendAlone(unary, connection, now);
     }
 
     /** Removes the turns that wait for any connection. */
@@ -113,15 +109,13 @@ final class Sender {
         return call.turn.shard.isKnown() && pipeline.tokens.highestGroup() <= pipeline.shards.highestGroup();
     }
 
-    /** The other calls of its turn follow one by one, because unary calls have no order. */
-    private void sendAlone(Call<?> call, Connection connection, long now) {
+    private void sendAlone(UnaryCall<?> call, Connection connection, long now) {
         var turn = call.turn;
         turn.isSealed = true;
         if (!begin(call, now)) {
             pipeline.guard.run(() -> route(turn));
             return;
         }
-        if (call instanceof FramedCall) pipeline.router.noteDetour();
         long timeoutMs = Math.min(call.deadline - now, attemptMs(connection, turn.failures));
         call.send(new UnaryAttempt(pipeline, call, connection, Math.max(1, timeoutMs)));
     }
@@ -149,7 +143,7 @@ final class Sender {
                     collectToken(call, entries);
                 }
                 var operation = (FramedCall<?>) call;
-                request.addOperations(operation.encodeFor(connection));
+                request.addOperations(operation.encode());
                 if (connection.takesTraces) addTrace(request, call);
                 window.add(frame, operation, turn.shard);
                 latestDeadline = Math.max(latestDeadline, call.deadline);

@@ -37,6 +37,7 @@ final class StubChannel extends Channel {
             if (error.reason() == REASON_UNAUTHENTICATED) return new Refused<>(Status.UNAUTHENTICATED, error.details());
             if (error.reason() == REASON_PERMISSION_DENIED)
                 return new Refused<>(Status.PERMISSION_DENIED, error.details());
+            if (Failures.isUnimplemented(error.details())) return new Refused<>(Status.UNIMPLEMENTED, error.details());
             if (error.reason() == REASON_DEADLINE && deadline != null)
                 return new Refused<>(Status.DEADLINE_EXCEEDED, error.details());
             throw error;

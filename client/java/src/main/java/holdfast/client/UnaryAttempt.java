@@ -1,6 +1,5 @@
 package holdfast.client;
 
-import com.google.protobuf.ByteString;
 import holdfast.v1.CacheOuterClass.Get;
 import holdfast.v1.CacheOuterClass.Header;
 import holdfast.v1.CacheOuterClass.RequestId;
@@ -42,8 +41,6 @@ final class UnaryAttempt {
         if (!call.isSessionRead()) return call.freshness();
         var entries = new RangeMap();
         pipeline.sender.collectToken(call, entries);
-        // A node of release 0.4.0 would wait for a false claim until the deadline.
-        if (call.hasClaim && !connection.forwards) call.mustBeLinearizable = true;
         if (call.mustBeLinearizable) return Options.LINEARIZABLE.get();
         setToken.accept(pipeline.tokens.toToken(entries));
         return call.freshness();
@@ -63,17 +60,12 @@ final class UnaryAttempt {
     void learn(Header header) {
         call.servedAt = header.getLevelValue();
         var token = header.getToken();
-        learn(token, header.getLevel() == Level.LEVEL_LINEARIZABLE);
+        pipeline.tokens.learn(token);
+        boolean isProof = header.getLevel() == Level.LEVEL_LINEARIZABLE && !call.isWrite();
+        if (isProof) pipeline.tokens.prove(token, call.latestClaim);
         if (token.getEntriesCount() == 1 && call.generation == pipeline.nodes.generation) {
             pipeline.router.answeredBy(token.getEntries(0).getGroup(), header.getStampMs(), Clock.nowMs());
         }
-    }
-
-    /** Takes the token of a response of Devices, which a node of release 0.4.0 leaves out. */
-    void learn(ByteString encoded, boolean isLinearizable) {
-        var token = SessionTokens.parse(encoded);
-        if (token.getEntriesCount() == 0) markUnproven();
-        else learn(token, isLinearizable);
     }
 
     void succeed() {
@@ -85,16 +77,11 @@ final class UnaryAttempt {
         pipeline.results.proceed(call);
     }
 
-    private void learn(Token token, boolean isLinearizable) {
-        pipeline.tokens.learn(token);
-        if (isLinearizable && !call.isWrite()) pipeline.tokens.prove(token, call.latestClaim);
-    }
-
     private void fail(Types.Error failure) {
         pipeline.sender.unaryCallEnded();
         if (call.isEnded) return;
         if (Failures.revealsState(failure)) markUnproven(); // a status has no token
-        pipeline.results.failed(call, call.interpret(failure), new Results.Origin(connection, true, true, 0));
+        pipeline.results.failed(call, failure, new Results.Origin(connection, true, true, 0));
     }
 
     /** Notes that the caller learns something which no token covers. */

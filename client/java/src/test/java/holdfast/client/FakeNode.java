@@ -3,6 +3,8 @@ package holdfast.client;
 import com.google.protobuf.ByteString;
 import holdfast.v1.CacheGrpc;
 import holdfast.v1.CacheOuterClass.Answers;
+import holdfast.v1.CacheOuterClass.DeleteRequest;
+import holdfast.v1.CacheOuterClass.DeleteResponse;
 import holdfast.v1.CacheOuterClass.FillRequest;
 import holdfast.v1.CacheOuterClass.FillResponse;
 import holdfast.v1.CacheOuterClass.GetTimeRequest;
@@ -17,9 +19,6 @@ import holdfast.v1.CacheOuterClass.ScanRequest;
 import holdfast.v1.CacheOuterClass.ScanResponse;
 import holdfast.v1.CacheOuterClass.StreamRequest;
 import holdfast.v1.CacheOuterClass.StreamResponse;
-import holdfast.v1.DevicesGrpc;
-import holdfast.v1.DevicesOuterClass.DevicesUpdateRequest;
-import holdfast.v1.DevicesOuterClass.DevicesUpdateResponse;
 import holdfast.v1.Types;
 import holdfast.v1.Types.Level;
 import holdfast.v1.Types.Reason;
@@ -70,40 +69,19 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
 
     private record Write(ByteString bytes, Result result) {}
 
-    private final class UnaryDevices extends DevicesGrpc.DevicesImplBase {
-        @Override
-        public void update(DevicesUpdateRequest request, StreamObserver<DevicesUpdateResponse> responses) {
-            var operation = Operation.newBuilder().setUpdateDevice(request).build();
-            synchronized (FakeNode.this) {
-                arrivals.add(new Arrival(operation, StreamRequest.getDefaultInstance()));
-            }
-            responses.onNext(DevicesUpdateResponse.getDefaultInstance());
-            responses.onCompleted();
-        }
-    }
-
     /** Logs a stack trace when a client speaks TLS to this node. The field keeps the logger, and so its level. */
     private static final Logger CONNECTION_LOG =
             Logger.getLogger("io.grpc.netty.shaded.io.grpc.netty.NettyServerTransport.connections");
-
-    /** Every device has a document that was created at this time. */
-    static final long CREATED_MS = 42;
 
     private static final ByteString CUT = ByteString.copyFromUtf8("m");
 
     volatile Function<Arrival, Fate> fate = arrival -> Fate.SERVE;
     volatile LoadRequest lastLoad;
-    /** False: it is of release 0.4.0. */
-    volatile boolean forwards = true;
-    /** False: it is of release 0.5.0 or earlier. */
-    volatile boolean takesDevices = true;
-    /** True: it is later than release 0.6.0, and at feature level 8. */
-    volatile boolean writesDevices;
-
+    volatile int featureLevel = Floor.LEVEL_MIN;
     volatile String cluster = "fake";
     volatile long incarnation = 1;
 
-    /** If it is set, the next unary call fails with it. */
+    /** If it is set, the next delete of a prefix fails with it. */
     volatile Types.Error unaryFailure;
 
     /** True: the map lacks its address, as if the endpoint were a load balancer. */
@@ -132,7 +110,6 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
         server = NettyServerBuilder.forAddress(loopback)
                 .addService(this)
                 .addService(watches)
-                .addService(new UnaryDevices())
                 .directExecutor()
                 .build();
         port = server.start().getPort();
@@ -200,14 +177,27 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
         };
     }
 
-    /** Encodes the operation again, as a real node does. */
+    /** For the calls of generated stubs. */
     @Override
     public synchronized void increment(IncrementRequest request, StreamObserver<IncrementResponse> responses) {
         var operation = Operation.newBuilder()
-                .setSequence(request.getRequestId().getSequence())
                 .setKey(request.getKey().getKey())
-                .setNotAfterMs(request.getRequestId().getNotAfterMs())
                 .setIncrement(request.getIncrement())
+                .build();
+        arrivals.add(new Arrival(operation, StreamRequest.getDefaultInstance()));
+        responses.onNext(IncrementResponse.newBuilder()
+                .setNumber(write(operation).getNumber())
+                .build());
+        responses.onCompleted();
+    }
+
+    /** Every prefix has one key. */
+    @Override
+    public synchronized void delete(DeleteRequest request, StreamObserver<DeleteResponse> responses) {
+        var operation = Operation.newBuilder()
+                .setSequence(request.getRequestId().getSequence())
+                .setNotAfterMs(request.getRequestId().getNotAfterMs())
+                .setDelete(request.getDelete())
                 .build();
         arrivals.add(new Arrival(operation, StreamRequest.getDefaultInstance()));
         if (unaryFailure != null) {
@@ -217,9 +207,7 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
             responses.onError(Status.UNKNOWN.asException(trailers));
             return;
         }
-        responses.onNext(IncrementResponse.newBuilder()
-                .setNumber(write(operation).getNumber())
-                .build());
+        responses.onNext(DeleteResponse.newBuilder().setDeleted(1).build());
         responses.onCompleted();
     }
 
@@ -302,9 +290,8 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
         streams++;
         var response = StreamResponse.newBuilder();
         var welcome = response.getWelcomeBuilder().setClusterId(cluster).setIncarnation(incarnation);
-        welcome.setNode(1).setForwards(forwards).setTakesDevices(takesDevices).setFramesInFlightMax(16);
+        welcome.setNode(1).setFeatureLevel(featureLevel).setFramesInFlightMax(16);
         welcome.setTakesTraces(true);
-        if (writesDevices) welcome.setWritesDevices(true).setFeatureLevel(8);
         var shard = Types.Shard.newBuilder().setNamespace("default").setLeader(1);
         shard.addReplicasBuilder().setNode(1).setAddress(isBalanced ? "" : endpoint());
         welcome.getMapBuilder().addShards(shard.clone().setGroup(1).setEnd(CUT));
@@ -330,14 +317,15 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
         if (operation.hasGet()) return stored.getOrDefault(operation.getKey(), Result.getDefaultInstance());
         if (!operation.hasGetDevice()) return write(operation);
         var found = Result.newBuilder();
-        found.getGetDeviceBuilder().getDocumentBuilder().setCreatedMs(CREATED_MS);
+        found.getGetDeviceBuilder().getDocumentBuilder().setVersion(1);
         return found.build();
     }
 
     private Result write(Operation operation) {
+        var bytes = comparedBytes(operation);
         var earlier = writes.get(operation.getSequence());
         if (earlier != null) {
-            if (earlier.bytes().equals(operation.toByteString())) return earlier.result();
+            if (earlier.bytes().equals(bytes)) return earlier.result();
             var reused = Failures.unknown(Reason.REASON_SEQUENCE_REUSED, "other bytes");
             return Result.newBuilder().setError(reused).build();
         }
@@ -353,8 +341,16 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
                 .build();
         if (operation.hasDelete()) stored.remove(operation.getKey());
         else stored.put(operation.getKey(), result);
-        writes.put(operation.getSequence(), new Write(operation.toByteString(), result));
+        writes.put(operation.getSequence(), new Write(bytes, result));
         return result;
+    }
+
+    /** Returns what must be equal in all attempts of a write. */
+    private static ByteString comparedBytes(Operation operation) {
+        var same = operation.toBuilder();
+        if (same.hasUpdateDevice())
+            same.getUpdateDeviceBuilder().clearWaitedMs().clearFirstAttempt();
+        return same.build().toByteString();
     }
 
     private TokenEntry tokenOf(ByteString key) {

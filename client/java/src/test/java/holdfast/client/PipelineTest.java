@@ -10,12 +10,18 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import com.google.protobuf.ByteString;
 import holdfast.client.FakeNode.Arrival;
 import holdfast.client.FakeNode.Fate;
+import holdfast.v1.CacheGrpc;
+import holdfast.v1.CacheOuterClass.ScanRequest;
+import holdfast.v1.DevicesOuterClass.DevicesDeleteRequest;
 import holdfast.v1.DevicesOuterClass.DevicesGetRequest;
+import holdfast.v1.DevicesOuterClass.DevicesUpdateRequest;
 import holdfast.v1.Types.Level;
 import holdfast.v1.Types.Reason;
 import holdfast.v1.Types.Token;
 import holdfast.v1.Types.TokenEntry;
 import io.grpc.Context;
+import io.grpc.Status;
+import io.grpc.StatusRuntimeException;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.ArrayDeque;
@@ -98,39 +104,47 @@ class PipelineTest {
     }
 
     @Test
-    void aDeviceUpdateKeepsItsIdWhenItFallsBackAtAnOlderNode() {
-        node.fate = arrival -> {
-            node.takesDevices = false;
-            return Fate.SERVE_AND_BREAK_STREAM;
-        };
+    void aRetriedDeviceUpdateKeepsItsIdentityAndSaysThatItIsOne() {
+        loseFirstAnswer();
         connect();
         cache.devices().update("d", DeviceUpdate.desired("{}"));
-        var first = node.arrivals().get(0).operation().getUpdateDevice();
-        var retry = lastArrival().operation().getUpdateDevice();
-        assertEquals(0, node.arrivals().get(0).operation().getNotAfterMs());
-        assertEquals(first.getRequestId(), retry.getRequestId());
-        assertEquals(List.of("", "default"), List.of(first.getNamespace(), retry.getNamespace()));
-        assertEquals(List.of(true, false), List.of(first.getFirstAttempt(), retry.getFirstAttempt()));
-        assertTrue(retry.getWaitedMs() > 0);
+        var first = node.arrivals().get(0).operation();
+        var retry = lastArrival().operation();
+        var expected = DevicesUpdateRequest.newBuilder().setDevice("d").setDesired("{}");
+        assertEquals(expected.setFirstAttempt(true).build(), first.getUpdateDevice());
+        assertTrue(first.getNotAfterMs() > 0);
+        assertEquals(first.getSequence(), retry.getSequence());
+        assertEquals(first.getNotAfterMs(), retry.getNotAfterMs());
+        assertFalse(retry.getUpdateDevice().getFirstAttempt());
+        assertTrue(retry.getUpdateDevice().getWaitedMs() > 0);
     }
 
     @Test
-    void aRetriedDeviceDeleteKeepsItsIdentityAndTrustsTheAnswer() {
-        node.writesDevices = true;
-        node.fate = arrival -> node.arrivals().size() == 2 ? Fate.SERVE_AND_BREAK_STREAM : Fate.SERVE;
+    void aDeviceDeleteIsOneOperationWhoseRetryKeepsItsIdentityAndTrustsTheAnswer() {
+        loseFirstAnswer();
         connect();
         assertFalse(cache.devices().delete("d"));
-        assertTrue(lastArrival().operation().getNotAfterMs() > 0);
-        assertEquals(node.arrivals().get(1).operation(), lastArrival().operation());
+        var first = node.arrivals().get(0).operation();
+        assertEquals(DevicesDeleteRequest.newBuilder().setDevice("d").build(), first.getDeleteDevice());
+        assertTrue(first.getNotAfterMs() > 0);
+        assertEquals(first, lastArrival().operation());
     }
 
     @Test
-    void aDeviceDeleteNamesTheDocumentThatItHasReadAndCountsALostAttempt() {
-        node.fate = arrival -> node.arrivals().size() == 2 ? Fate.SERVE_AND_BREAK_STREAM : Fate.SERVE;
+    void aClusterBelowTheFloorIsRefusedUntilItIsFinalized() {
+        node.featureLevel = Floor.LEVEL_MIN - 1;
         connect();
-        assertTrue(cache.devices().delete("d"));
-        assertEquals(
-                FakeNode.CREATED_MS, lastArrival().operation().getDeleteDevice().getCreatedMs());
+        var failure = assertThrows(HoldfastException.class, () -> cache.put("k", "v"));
+        assertEquals(Floor.refusal(node.endpoint(), node.featureLevel), failure.details());
+        assertEquals(List.of(Reason.REASON_INVALID, OUTCOME_REFUSED), List.of(failure.reason(), failure.outcome()));
+        var stub = CacheGrpc.newBlockingStub(cache.channel());
+        var ofStub = assertThrows(StatusRuntimeException.class, () -> stub.scan(ScanRequest.getDefaultInstance()));
+        assertEquals(Status.Code.UNIMPLEMENTED, ofStub.getStatus().getCode());
+        assertEquals(List.of(), node.arrivals());
+
+        node.featureLevel = Floor.LEVEL_MIN;
+        cache.async().get("k").handle((item, refusal) -> item).join(); // An earlier welcome may still be on its way.
+        cache.put("k", "v");
     }
 
     @Test
@@ -152,18 +166,6 @@ class PipelineTest {
         assertEquals(node.arrivals().get(0).operation(), lastArrival().operation());
         assertFalse(node.arrivals().get(0).frame().getForward());
         assertTrue(lastArrival().frame().getForward());
-    }
-
-    @Test
-    void atAnOldNodeTheRetryIsAUnaryCallWithTheSameBytes() {
-        node.forwards = false;
-        loseFirstAnswer();
-        connect();
-        assertEquals(1, cache.increment("n", 1, Options.between(0, 9), Options.FOREVER));
-        assertEquals(0, lastArrival().frame().getOperationsCount());
-        assertEquals(
-                node.arrivals().get(0).operation().toByteString(),
-                lastArrival().operation().toByteString());
     }
 
     @Test
@@ -292,11 +294,7 @@ class PipelineTest {
         assertEquals(OUTCOME_UNKNOWN, failure.outcome());
     }
 
-    /** The first attempt is refused, and the retry is a unary call that is too late. */
     private void connectForALateUnaryWrite(String field) {
-        var isFirst = new AtomicBoolean(true);
-        node.fate = arrival -> isFirst.getAndSet(false) ? Fate.REFUSE_WITHOUT_QUORUM : Fate.SERVE;
-        node.forwards = false;
         node.unaryFailure = Failures.unknown(Reason.REASON_TOO_LATE, "too late").toBuilder()
                 .setField(field)
                 .build();
@@ -306,16 +304,18 @@ class PipelineTest {
     @Test
     void aLateUnaryWriteGetsANewIdentityIfTheNodeRulesOutAnEffect() {
         connectForALateUnaryWrite("request_id.not_after_ms");
-        assertEquals(1, cache.increment("n", 1));
-        assertEquals(3, node.arrivals().size());
+        cache.deletePrefix("n");
+        assertEquals(2, node.arrivals().size());
+        assertTrue(lastArrival().operation().getSequence()
+                > node.arrivals().get(0).operation().getSequence());
     }
 
     @Test
     void aLateUnaryWriteThatMayHaveHadAnEffectIsNotSentAgain() {
         connectForALateUnaryWrite("");
-        var failure = assertThrows(HoldfastException.class, () -> cache.increment("n", 1));
+        var failure = assertThrows(HoldfastException.class, () -> cache.deletePrefix("n"));
         assertEquals(OUTCOME_UNKNOWN, failure.outcome());
-        assertEquals(2, node.arrivals().size());
+        assertEquals(1, node.arrivals().size());
     }
 
     @Test
