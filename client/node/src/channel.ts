@@ -12,7 +12,7 @@ import {
   status,
 } from "@grpc/grpc-js";
 import type { Cluster } from "./cluster";
-import { CLOSED, toError } from "./errors";
+import { CLOSED, type Failure, isUnimplemented, toError } from "./errors";
 import type { Exchange, Status } from "./network/exchange";
 import type { Link } from "./network/link";
 import { clearTimeout, setTimeout } from "./timers";
@@ -44,6 +44,12 @@ export async function waitForLink(cluster: Cluster, deadline = Infinity, isWante
   } finally {
     release();
   }
+}
+
+/** Returns the status of a stub's call that has got no link. */
+function codeOf(failure: Failure): status {
+  if (isUnimplemented(failure)) return status.UNIMPLEMENTED;
+  return failure.reason === "UNAUTHENTICATED" ? status.UNAUTHENTICATED : status.UNAVAILABLE;
 }
 
 export class StubChannel implements ChannelInterface {
@@ -137,8 +143,8 @@ class StubCall implements GrpcCall {
     }
     this.release = this.#cluster.hold(() => {});
     this.open(metadata.clone()).catch((error) => {
-      const code = error.reason === "UNAUTHENTICATED" ? status.UNAUTHENTICATED : status.UNAVAILABLE;
-      this.cancelWithStatus(performance.now() >= this.deadline ? status.DEADLINE_EXCEEDED : code, error.message);
+      const code = performance.now() >= this.deadline ? status.DEADLINE_EXCEEDED : codeOf(error);
+      this.cancelWithStatus(code, error.message);
     });
   }
 

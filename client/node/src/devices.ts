@@ -3,10 +3,10 @@ import * as check from "./arguments";
 import type { Cluster } from "./cluster";
 import { countDevices, listDevices, watchFleet } from "./fleet";
 import type { DevicesWatchResponse__Output } from "./generated/holdfast/v1/DevicesWatchResponse";
-import { DeleteDevice, GetDevice, optionalToken, type Patches, SyncDevice, UpdateDevice } from "./operations/devices";
+import { DeleteDevice, GetDevice, type Patches, SyncDevice, UpdateDevice } from "./operations/devices";
 import type * as t from "./types";
 import { interruptible, type Subject, Watch } from "./watching";
-import { decode, encode } from "./wire/messages";
+import { decode, decodeToken, encode } from "./wire/messages";
 
 const DELETE_OPTIONS = { ...check.CALL, ifRevision: check.revision, ifVersion: check.version };
 const UPDATE_OPTIONS = {
@@ -81,7 +81,7 @@ export class Devices {
 
   /**
    * Removes the device's own values at these paths of `desired`, such as "net/mtu". Each field then has the default of
-   * the device's group, or disappears. Needs feature level 8.
+   * the device's group, or disappears.
    */
   async reset(device: string, paths: readonly string[], ...options: [t.DeviceDeleteOptions?]): Promise<t.DeviceUpdate> {
     const call = check.last(options, DELETE_OPTIONS);
@@ -149,7 +149,8 @@ export class Devices {
       if (hasState && response.point === point) continue; // a resumed call has missed nothing
       point = response.point;
       hasState = true;
-      session.see(key, optionalToken(response.token));
+      const token = response.token.length ? decodeToken(response.token) : undefined;
+      session.see(key, token);
       const patch = this.#cluster.documents.object(response.patch);
       yield { kind: response.full ? "FULL" : "PATCH", patch, point, exists: !response.missing };
     }

@@ -73,7 +73,7 @@ export function isOfRateLimit({ reason, field }: Failure): boolean {
   return reason === "BUSY" && Boolean(field?.startsWith("limits."));
 }
 
-/** Whether the node's release lacks the method that was called. */
+/** Whether the cluster's release cannot serve the call. */
 export function isUnimplemented({ field }: Failure): boolean {
   return field === "method";
 }

@@ -135,7 +135,7 @@ export type DeviceUpdateOptions = DeviceDeleteOptions & {
   /**
    * The version of the database row that `desired` comes from. The update then replaces the device's own values, and
    * `labels`, if given, all labels, unless the document has a newer version. A row with neither values nor labels is
-   * deleted. It cannot have `reported`. Needs feature level 7, and 8 with `labels`.
+   * deleted. It cannot have `reported`.
    */
   rowVersion?: Integer | string;
   /** The row exists although it is empty, so the device gets the defaults of its groups. */

@@ -4,30 +4,31 @@ const { execFile } = require("node:child_process");
 const { test } = require("node:test");
 const { promisify } = require("node:util");
 const exact = require("../dist/exact-json");
-const { grpc, start } = require("./fake-node");
+const { refusedStatus, start } = require("./fake-node");
 
 const OPTIONS = { prefix: "a/", ttlMs: 60_000 };
 
-async function startOlderNode(context) {
+/** The node refuses every Load, so loads bypass it. */
+async function startWithoutTickets(context) {
   const started = await start(context);
   started.node.frames.serve((frame) => frame.answer(frame.keys.map(() => ({}))));
-  started.node.calls.serve(({ respond }) => respond({ code: grpc.status.UNIMPLEMENTED }));
+  started.node.calls.serve(({ respond }) => respond(refusedStatus("WRONG_TYPE")));
   return started;
 }
 
-test("an older node is bypassed, except under write-behind, and each caller gets a copy", async (context) => {
-  const { client } = await startOlderNode(context);
+test("a key that cannot be loaded is bypassed, except under write-behind, and each caller gets a copy", async (context) => {
+  const { client } = await startWithoutTickets(context);
   const cache = client.cache(OPTIONS);
   const load = context.mock.fn(() => ({ n: 1 }));
   const rows = await Promise.all([cache.getOrLoad(1, load), cache.getOrLoad("1", load)]);
   rows[0].n++;
   assert.deepEqual(rows, [{ n: 2 }, { n: 1 }]);
-  await assert.rejects(client.cache({ ...OPTIONS, writeBehind: true }).getOrLoad(1, load), { field: "method" });
+  await assert.rejects(client.cache({ ...OPTIONS, writeBehind: true }).getOrLoad(1, load), { reason: "WRONG_TYPE" });
   assert.equal(load.mock.callCount(), 1);
 });
 
 test("a loader needs no second slot for another key, and is refused its own key", async (context) => {
-  const { client } = await startOlderNode(context);
+  const { client } = await startWithoutTickets(context);
   const cache = client.cache({ ...OPTIONS, maxBypassLoads: 1 });
   const nested = (key) => cache.getOrLoad(1, () => cache.getOrLoad(key, () => 0));
   assert.equal(await nested(2), 0);
@@ -35,7 +36,7 @@ test("a loader needs no second slot for another key, and is refused its own key"
 });
 
 test("a loader does not wait for a load that needs its slot", { timeout: 20_000 }, async (context) => {
-  const { client } = await startOlderNode(context);
+  const { client } = await startWithoutTickets(context);
   const cache = client.cache({ ...OPTIONS, maxBypassLoads: 1 });
   const inner = () => cache.getOrLoad(2, () => 0);
   assert.deepEqual(await Promise.all([cache.getOrLoad(1, inner), inner()]), [0, 0]);
@@ -59,7 +60,7 @@ test("a stored number that JavaScript would round is a miss", () => {
 });
 
 test("a value that would change reaches only its own caller", async (context) => {
-  const { client } = await startOlderNode(context);
+  const { client } = await startWithoutTickets(context);
   const cache = client.cache(OPTIONS);
   const cycle = {};
   cycle.self = cycle;

@@ -1,18 +1,9 @@
 const assert = require("node:assert/strict");
 const { test } = require("node:test");
-const { grpc, seen, start } = require("./fake-node");
-
-const LOST = { code: grpc.status.UNAVAILABLE };
-
-/** Without this, the node takes only unary calls on devices. */
-async function startWithDeviceFrames(context, options) {
-  const started = await start(context, options);
-  started.node.welcome.takesDevices = true;
-  return started;
-}
+const { seen, start } = require("./fake-node");
 
 test("a SESSION read follows the update of its device, and has its token in the frame", async (context) => {
-  const { client, node } = await startWithDeviceFrames(context);
+  const { client, node } = await start(context);
   const updated = client.devices.update("d", { n: 1 }, { rowVersion: 0 });
   const desired = client.devices.getDesired("d", { level: "SESSION" });
   const write = await node.frames.take();
@@ -28,68 +19,21 @@ test("a SESSION read follows the update of its device, and has its token in the 
   assert.deepEqual(await desired, { values: { n: 2 }, revision: 4n, point: "" });
 });
 
-test("an update keeps its id when it falls back at an older node", async (context) => {
-  const { client, node } = await startWithDeviceFrames(context);
-  const updated = client.devices.update("d", { n: 1 });
-  const first = await node.frames.take();
-  first.lose();
-  const second = await node.frames.take();
-  node.welcome.takesDevices = false;
-  second.lose();
-  const { request, respond } = await node.calls.take();
-  const { requestId, firstAttempt } = first.operations[0].updateDevice;
-  assert.ok(firstAttempt);
-  assert.equal(first.operations[0].notAfterMs, 0);
-  for (const retry of [second.operations[0].updateDevice, request]) {
-    assert.deepEqual([retry.requestId, retry.firstAttempt, retry.waitedMs > 0], [requestId, false, true]);
-  }
-  respond(null, { version: 1 });
-  assert.deepEqual(await updated, { version: 1, revision: 0n, created: false });
-});
-
-test("a delete in frames names the document that it has read, and counts a lost attempt", async (context) => {
-  const { client, node } = await startWithDeviceFrames(context);
+test("a delete is one operation, whose retry keeps its identity and trusts the answer", async (context) => {
+  const { client, node } = await start(context);
   const deleted = client.devices.delete("d");
-  (await node.frames.take()).answer([{ getDevice: { document: { createdMs: 42 } } }]);
-  (await node.frames.take()).lose();
-  const retry = await node.frames.take();
-  assert.equal(retry.operations[0].deleteDevice.createdMs, 42);
-  retry.answer([{ deleteDevice: {} }]);
-  assert.equal(await deleted, true);
-});
-
-test("a retried delete keeps its identity, and trusts the answer that its session has kept", async (context) => {
-  const { client, node } = await startWithDeviceFrames(context);
-  Object.assign(node.welcome, { writesDevices: true, featureLevel: 8 });
-  const deleted = client.devices.delete("d");
-  (await node.frames.take()).answer([{ getDevice: { document: { createdMs: 42 } } }]);
   const first = await node.frames.take();
+  const [{ deleteDevice, notAfterMs }] = first.operations;
+  assert.deepEqual([deleteDevice.device, deleteDevice.createdMs, notAfterMs > 0], ["d", 0, true]);
   first.lose();
   const retry = await node.frames.take();
-  assert.ok(first.operations[0].notAfterMs > 0);
   assert.deepEqual(retry.operations, first.operations);
   retry.answer([{ deleteDevice: {} }]);
   assert.equal(await deleted, false);
 });
 
-test("a retried delete trusts its answer once the node has announced the upgrade", async (context) => {
-  const { client, node } = await startWithDeviceFrames(context);
-  Object.assign(node.welcome, { writesDevices: true, featureLevel: 7 });
-  const earlier = client.devices.get("d");
-  const read = await node.frames.take();
-  node.welcome.featureLevel = 8;
-  read.stream.write({ pong: true, featureLevel: 8 });
-  read.answer([{ getDevice: {} }]);
-  await earlier;
-  const deleted = client.devices.delete("d");
-  (await node.frames.take()).answer([{ getDevice: { document: { createdMs: 42 } } }]);
-  (await node.frames.take()).lose();
-  (await node.frames.take()).answer([{ deleteDevice: {} }]);
-  assert.equal(await deleted, false);
-});
-
 test("an update is refused if its row could be ignored, or its size could end the stream", async (context) => {
-  const { client } = await startWithDeviceFrames(context);
+  const { client } = await start(context);
   for (const [desired, options] of [
     [{}, { rowVersion: undefined }],
     [{}, { rowVersion: 1, reported: {} }],
@@ -100,32 +44,23 @@ test("an update is refused if its row could be ignored, or its size could end th
   }
 });
 
-test("a retried update keeps its id, says that it is one, and stays before the next", async (context) => {
+test("a retried update keeps its identity, says that it is one, and stays before the next", async (context) => {
   const { client, node } = await start(context);
   const updates = [client.devices.update("d", { n: 1 }, { ifVersion: 0 }), client.devices.update("d", { n: 2 })];
-  const first = await node.calls.take();
-  first.respond(LOST);
-  const retry = await node.calls.take();
-  assert.deepEqual([first.request.firstAttempt, first.request.ifVersion], [true, 0]);
-  assert.deepEqual([retry.request.firstAttempt, retry.request.requestId], [false, first.request.requestId]);
-  assert.ok(retry.request.waitedMs > 0);
-  retry.respond(null, { version: 1 });
-  const second = await node.calls.take();
-  assert.equal(second.request.desired, '{"n":2}');
-  second.respond(null, { version: 2 });
+  const first = await node.frames.take();
+  first.lose();
+  const retry = await node.frames.take();
+  const [[sent], [again]] = [first.operations, retry.operations];
+  const { firstAttempt, ifVersion, requestId } = sent.updateDevice;
+  assert.deepEqual([firstAttempt, ifVersion, requestId, sent.notAfterMs > 0], [true, 0, "", true]);
+  assert.deepEqual([again.sequence, again.notAfterMs], [sent.sequence, sent.notAfterMs]);
+  assert.deepEqual([again.updateDevice.firstAttempt, again.updateDevice.waitedMs > 0], [false, true]);
+  retry.answer([{ updateDevice: { version: 1 } }]);
+  const second = await node.frames.take();
+  assert.equal(second.operations[0].updateDevice.desired, '{"n":2}');
+  second.answer([{ updateDevice: { version: 2 } }]);
   const versions = (await Promise.all(updates)).map(({ version }) => version);
   assert.deepEqual(versions, [1, 2]);
-});
-
-test("a delete names the document that it has read, and counts a lost attempt", async (context) => {
-  const { client, node } = await start(context);
-  const deleted = client.devices.delete("d");
-  (await node.calls.take()).respond(null, { document: { createdMs: 42 } });
-  (await node.calls.take()).respond(LOST);
-  const { method, request, respond } = await node.calls.take();
-  assert.deepEqual([method, request.createdMs], ["Delete", 42]);
-  respond(null, { deleted: false });
-  assert.equal(await deleted, true);
 });
 
 test("a watch leaves a frozen node, and resumes at its point without a repeated event", async (context) => {
@@ -154,7 +89,7 @@ async function readLarge(client, node) {
 }
 
 test("with bigints, an integer beyond 2^53 is read and written back exactly", async (context) => {
-  const { client, node } = await startWithDeviceFrames(context, { bigints: true });
+  const { client, node } = await start(context, { bigints: true });
   const values = await readLarge(client, node);
   assert.deepEqual(values, {
     id: 9007199254740993n,
@@ -168,13 +103,13 @@ test("with bigints, an integer beyond 2^53 is read and written back exactly", as
 });
 
 test("without bigints, only an integer that would be rounded becomes one", async (context) => {
-  const { client, node } = await startWithDeviceFrames(context);
+  const { client, node } = await start(context);
   const { id, more } = await readLarge(client, node);
   assert.deepEqual([id, more[0]], [9007199254740993n, -9007199254740992]);
 });
 
 test("a bigint is written as an integer, although the program has given bigints a toJSON", async (context) => {
-  const { client, node } = await startWithDeviceFrames(context);
+  const { client, node } = await start(context);
   BigInt.prototype.toJSON = function () {
     return `${this}`;
   };

@@ -3,6 +3,7 @@ const { once, EventEmitter } = require("node:events");
 const grpc = require("@grpc/grpc-js");
 const { loadSync } = require("@grpc/proto-loader");
 const { connect, protoDirectory } = require("..");
+const { LEVEL_MIN } = require("../dist/floor");
 
 const FORMAT = { includeDirs: [protoDirectory], longs: Number, enums: String, defaults: true };
 const FILES = ["cache", "devices", "placement", "changes", "mirrors", "rollouts", "tables"];
@@ -36,7 +37,7 @@ class FakeNode {
   frames = new Inbox();
   /** Unary calls and watches. */
   calls = new Inbox();
-  welcome = { clusterId: "test", incarnation: 7, framesInFlightMax: 64, answersPings: true, forwards: true };
+  welcome = { clusterId: "test", incarnation: 7, framesInFlightMax: 64, featureLevel: LEVEL_MIN };
   streams = [];
   isFrozen = false;
 
@@ -49,9 +50,9 @@ class FakeNode {
     this.server = new grpc.Server();
     const handle = (method) => (call, respond) => this.calls.put({ method, request: call.request, call, respond });
     const handlers = (...methods) => Object.fromEntries(methods.map((method) => [method, handle(method)]));
-    const cache = handlers("Get", "Put", "Delete", "Increment", "Touch", "Txn", "Scan", "GetTime", "Load", "Fill");
+    const cache = handlers("Get", "Put", "Delete", "Scan", "GetTime", "Load", "Fill");
     this.server.addService(services.Cache.service, { ...cache, Stream: (stream) => this.serve(stream) });
-    this.server.addService(services.Devices.service, handlers("Get", "Update", "Delete", "Watch"));
+    this.server.addService(services.Devices.service, handlers("Get", "Watch"));
     this.server.addService(services.Changes.service, handlers("Wait"));
     this.server.addService(services.Watch.service, handlers("WatchPrefix"));
     this.server.addService(services.Placement.service, {

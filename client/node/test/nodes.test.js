@@ -12,6 +12,7 @@ const { Connection } = require("../dist/network/connection");
 const { Link } = require("../dist/network/link");
 const { Liveness } = require("../dist/network/liveness");
 const { Attempts } = require("../dist/pipeline/attempts");
+const { LEVEL_MIN, refusalOfLevel } = require("../dist/floor");
 const { readSettings } = require("../dist/settings");
 const { Watch } = require("../dist/watching");
 const { failed, grpc, refusedStatus, services, start } = require("./fake-node");
@@ -279,4 +280,21 @@ test("a stub's call that waits for a node is not sent to a new cluster", async (
   cluster.nodes.disconnect();
   assert.match((await stubPut(channel, 60_000))?.details, /cluster was replaced/);
   assert.equal(await stubPut(channel, 60_000), null);
+});
+
+test("a cluster below the floor is refused until it is finalized", async (context) => {
+  const { client, node } = await start(context);
+  node.welcome.featureLevel = LEVEL_MIN - 1;
+  const { message } = refusalOfLevel(node.address, LEVEL_MIN - 1);
+  const refusal = { reason: "INVALID", outcome: "REFUSED", field: "method", message: `INVALID: ${message}` };
+  node.frames.serve((frame) => frame.answer());
+  await assert.rejects(client.put("k", "v"), refusal);
+  await assert.rejects(client.devices.watch("d").next(), refusal);
+  await assert.rejects(client.channel(), refusal);
+  const cluster = new Cluster(readSettings([{ endpoints: node.address }]));
+  context.after(() => cluster.close());
+  assert.equal((await stubPut(new StubChannel(cluster), 60_000)).code, grpc.status.UNIMPLEMENTED);
+
+  node.welcome.featureLevel = LEVEL_MIN;
+  await client.put("k", "v");
 });

@@ -228,45 +228,20 @@ test("a write that is too late by a wrong clock is sent again with the node's ti
   await call;
 });
 
-test("at a node that does not forward, retries are unary calls, one at a time, with the same identity", async (context) => {
-  const { client, node } = await start(context);
-  node.welcome.forwards = false;
-  const calls = [client.put("k", "1"), client.put("k", "2")];
-  const frame = await node.frames.take();
-  frame.answer([failed("NOT_LEADER"), failed("NOT_LEADER")]);
-  const { request, respond } = await node.calls.take();
-  const [{ sequence, notAfterMs, put }] = frame.operations;
-  assert.deepEqual(
-    [request.requestId.sequence, request.requestId.notAfterMs, request.put],
-    [sequence, notAfterMs, put],
-  );
-  respond(null, { revision: 3 });
-  assert.equal(await calls[0], 3n);
-  // The second write follows on either path, as the map may have named the leader again.
-  const next = await Promise.race([node.calls.take(), node.frames.take()]);
-  assert.equal((next.request?.requestId ?? next.operations[0]).sequence, frame.operations[1].sequence);
-  if (next.respond) next.respond(null, ok);
-  else next.answer();
-  await calls[1];
-});
-
-/** Returns `call`, whose retry was a unary call that came too late, and `next`, the attempt after that. */
+/** Returns `call`, a unary write that came too late, and `next`, the attempt after that. */
 async function lateUnaryWrite(context, field) {
   const { client, node } = await start(context);
-  node.welcome.forwards = false;
-  const call = client.increment("k");
-  (await node.frames.take()).answer([failed("NOT_LEADER")]);
+  const call = client.deletePrefix("k");
   (await node.calls.take()).respond(refusedStatus("TOO_LATE", "UNKNOWN", { field }));
   (await node.calls.take()).respond(null, { stampMs: Date.now() + 3_600_000 });
-  return { call, next: Promise.race([node.calls.take(), node.frames.take()]) };
+  return { call, next: node.calls.take() };
 }
 
 test("a late unary write gets a new identity if the node rules out an effect", async (context) => {
   const { call, next } = await lateUnaryWrite(context, "request_id.not_after_ms");
   const retry = await Promise.race([next, call]);
-  if (retry.respond) retry.respond(null, { number: 1 });
-  else retry.answer([{ number: 1 }]);
-  assert.equal(await call, 1n);
+  retry.respond(null, { deleted: 1 });
+  assert.equal((await call).count, 1);
 });
 
 test("a late unary write that may have had an effect is not sent again", async (context) => {

@@ -9,7 +9,7 @@ const keys = require("../dist/operations/keys");
 const { Places } = require("../dist/session/places");
 const { encodeFrame } = require("../dist/wire/frames");
 const { withNamespace } = require("../dist/wire/stub-namespace");
-const { definitions, grpc, services, start } = require("./fake-node");
+const { grpc, services, start } = require("./fake-node");
 
 const { Stream } = services.Cache.service;
 const key = Buffer.from("k");
@@ -49,7 +49,7 @@ test("a new cluster is followed as the vectors say", () => {
   }
 });
 
-test("a write has the canonical bytes, in a frame and as a unary call", () => {
+test("a write has the canonical bytes", () => {
   const compares = [keys.compare({ key, exists: false }), keys.compare({ key, revision: 0 })];
   const steps = [keys.step({ op: "get", key }), keys.step({ op: "increment", key })];
   const otherwise = [keys.step({ op: "put", key, value: "" }), keys.step({ op: "delete", key, ifRevision: 3 })];
@@ -83,16 +83,6 @@ test("a write has the canonical bytes, in a frame and as a unary call", () => {
     const frame = encodeFrame({ namespace: "n", operations: [framed] });
     const operations = [{ ...id, ...expected, ...(expected.txn ? {} : { key }) }];
     assert.deepEqual(frame, Stream.requestSerialize({ namespace: "n", operations }));
-
-    const method = Object.values(services.Cache.service).find(({ path }) => path === operation.path);
-    const request = operation.request({
-      namespace: "n",
-      requestId: definitions["holdfast.v1.RequestId"].serialize(id),
-    });
-    assert.deepEqual(
-      request,
-      method.requestSerialize({ namespace: "n", key: { namespace: "n", key }, ...expected, requestId: id }),
-    );
   }
 });
 

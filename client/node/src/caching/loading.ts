@@ -1,7 +1,7 @@
 // Resolves one miss: asks the node who loads, runs the loader, and stores its result. See docs/internals/caching.md.
 import { performance } from "node:perf_hooks";
 import { VALUE_BYTES_MAX } from "../arguments";
-import { HoldfastError, isUnimplemented } from "../errors";
+import { HoldfastError } from "../errors";
 import { InexactError } from "../exact-json";
 import type { FillRequest } from "../generated/holdfast/v1/FillRequest";
 import type { LoadResponse__Output } from "../generated/holdfast/v1/LoadResponse";
@@ -82,14 +82,11 @@ export class Loading {
     const load = loads.load(lookup.key, { waitMs, rejectedRevision });
     this.askedAt = performance.now();
     try {
-      return await scope.ask(lookup, (options) => scope.cluster.submit(load, { ...options, isFinal: isUnimplemented }));
+      return await scope.ask(lookup, (options) => scope.cluster.submit(load, options));
     } catch (caught) {
       const error = caught as HoldfastError;
-      if (scope.hasWriteBehind(lookup.key)) throw error;
-      if (isUnimplemented(error))
-        scope.warn("values are not cached: the node's release lacks Cache.Load, so upgrade it");
-      else if (error.reason === "WRONG_TYPE") scope.warn(`a value is not cached: ${error.message}`);
-      else throw error;
+      if (error.reason !== "WRONG_TYPE" || scope.hasWriteBehind(lookup.key)) throw error;
+      scope.warn(`a value is not cached: ${error.message}`);
       return undefined;
     }
   }

@@ -37,10 +37,6 @@ export class Link {
   state: "connecting" | "ready" | "draining" | "ended" = "connecting";
   /** The id of the node, and what it can do. They are known from the welcome on. */
   node = 0;
-  forwards = false;
-  takesDevices = false;
-  writesDevices = false;
-  featureLevel = 0;
   takesTraces = false;
   framesMax = 1;
   /** Other nodes are preferred until then. */
@@ -209,14 +205,13 @@ export class Link {
   }
 
   private onResponse(message: Buffer): void {
-    const { welcome, answers, goodbye, pong, stored, throttled, featureLevel } = decodeResponse(message);
+    const { welcome, answers, goodbye, pong, stored, throttled } = decodeResponse(message);
     if (welcome && this.state === "connecting") this.onWelcome(welcome);
     if (pong && this.askedAt !== undefined) {
       this.liveness.noteRoundTrip(performance.now() - this.askedAt);
       this.askedAt = undefined;
     }
     if (stored && this.state !== "ended") this.listener.onStored(stored);
-    this.featureLevel = Math.max(this.featureLevel, featureLevel);
     if (throttled) this.listener.onThrottled();
     if (answers.length) this.listener.onAnswers(this, answers);
     if (goodbye) this.retire();
@@ -225,10 +220,6 @@ export class Link {
   private onWelcome(welcome: Welcome__Output): void {
     this.state = "ready";
     this.node = welcome.node;
-    this.forwards = welcome.forwards;
-    this.takesDevices = welcome.takesDevices;
-    this.writesDevices = welcome.writesDevices;
-    this.featureLevel = welcome.featureLevel;
     this.takesTraces = welcome.takesTraces;
     this.framesMax = Math.max(1, welcome.framesInFlightMax - 1); // with a full window the node would read no ping
     this.liveness.connected(performance.now() - this.openedAt);

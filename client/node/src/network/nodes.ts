@@ -8,6 +8,7 @@ import { isIP } from "node:net";
 import { performance } from "node:perf_hooks";
 import { type Address, formatAddress, parseEndpoint } from "../endpoints";
 import { CLOSED, type Failure, type Reason, refusal } from "../errors";
+import { refusalOfLevel } from "../floor";
 import type { Welcome__Output } from "../generated/holdfast/v1/Welcome";
 import { mayPass } from "../pipeline/attempts";
 import type { Settings } from "../settings";
@@ -228,8 +229,7 @@ export class Nodes {
     peer.link = new Link({ ...host.address, ip: peer.ip }, this.settings, this.sessionId, peer.liveness, {
       onWelcome: (link, welcome) => {
         peer.isRejected = false;
-        // A node that names no incarnation gets the first one, as in later releases.
-        found = { clusterId: welcome.clusterId, incarnation: welcome.incarnation === "0" ? "1" : welcome.incarnation };
+        found = { clusterId: welcome.clusterId, incarnation: welcome.incarnation };
         noteAttempt();
         this.admit(host, link, found, welcome);
       },
@@ -272,11 +272,18 @@ export class Nodes {
   }
 
   private admit(host: Host, link: Link, origin: Origin, welcome: Welcome__Output): void {
-    if (!isSameCluster(this.origin, origin)) {
-      if (host.node !== undefined || !this.shouldFollow(origin)) {
-        link.end(refusal("STOPPED", `it is of cluster ${origin.clusterId}, incarnation ${origin.incarnation}`));
-        return;
-      }
+    const isNewCluster = !isSameCluster(this.origin, origin);
+    if (isNewCluster && (host.node !== undefined || !this.shouldFollow(origin))) {
+      link.end(refusal("STOPPED", `it is of cluster ${origin.clusterId}, incarnation ${origin.incarnation}`));
+      return;
+    }
+    const tooOld = refusalOfLevel(link.address, welcome.featureLevel);
+    if (tooOld) {
+      this.rejection = { failure: tooOld, askedAt: link.openedAt };
+      link.end(tooOld);
+      return;
+    }
+    if (isNewCluster) {
       this.origin = origin;
       for (const other of this.links) {
         const isOfFormerCluster = other !== link && other.state !== "connecting";

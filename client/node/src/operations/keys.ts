@@ -1,19 +1,15 @@
-// The operations that travel on the stream: those on one key, and transactions. Each also knows its unary method,
-// for retries at nodes of release 0.4.0. The numbers are those of cache.proto, and the tests compare the two.
+// The operations that travel on the stream: those on one key, and transactions. The numbers are those of cache.proto,
+// and the tests compare the two.
 
 import * as check from "../arguments";
 import { unprefixed } from "../errors";
-import type { DeleteResponse__Output } from "../generated/holdfast/v1/DeleteResponse";
-import type { GetResponse__Output } from "../generated/holdfast/v1/GetResponse";
 import type { GetTimeResponse__Output } from "../generated/holdfast/v1/GetTimeResponse";
 import type { Header__Output } from "../generated/holdfast/v1/Header";
-import type { IncrementResponse__Output } from "../generated/holdfast/v1/IncrementResponse";
-import type { TxnResponse__Output } from "../generated/holdfast/v1/TxnResponse";
-import type { Attempt, Framed, Level, Operation, Read, Reply, RunKind } from "../pipeline/call";
+import type { Framed, Level, Operation, Read, Reply, RunKind } from "../pipeline/call";
 import type { Bytes } from "../types";
-import { LEVEL_NUMBERS, OPERATION_OVERHEAD_BYTES, Result } from "../wire/frames";
+import { LEVEL_NUMBERS, OPERATION_OVERHEAD_BYTES, type Result } from "../wire/frames";
 import { decode, toToken } from "../wire/messages";
-import { type Binary, detached, NO_BYTES, Reader, Writer } from "../wire/protobuf";
+import { type Binary, NO_BYTES, Reader, Writer } from "../wire/protobuf";
 
 /** A node takes no larger operation, and a far larger one would end the stream for all calls. */
 const OPERATION_BYTES_MAX = 2 ** 20 + 4096;
@@ -23,26 +19,19 @@ const checkStepKind = check.oneOf("get", "put", "delete", "increment");
 
 interface Kind {
   readonly name: string;
-  readonly method: string;
   /** Its field in the message Operation. */
   readonly field: number;
-  /** The field of its unary request that has the request id, or for a read the token. */
-  readonly identityField: number;
 }
 
-const GET: Kind = { name: "get", method: "Get", field: 8, identityField: 3 };
-const PUT: Kind = { name: "put", method: "Put", field: 9, identityField: 5 };
-const DELETE: Kind = { name: "delete", method: "Delete", field: 10, identityField: 7 };
-const INCREMENT: Kind = { name: "increment", method: "Increment", field: 12, identityField: 3 };
-const TOUCH: Kind = { name: "touch", method: "Touch", field: 13, identityField: 3 };
-const TXN: Kind = { name: "txn", method: "Txn", field: 15, identityField: 5 };
+const GET: Kind = { name: "get", field: 8 };
+const PUT: Kind = { name: "put", field: 9 };
+const DELETE: Kind = { name: "delete", field: 10 };
+const INCREMENT: Kind = { name: "increment", field: 12 };
+const TOUCH: Kind = { name: "touch", field: 13 };
+const TXN: Kind = { name: "txn", field: 15 };
 
 /** With `removes`, write-behind also deletes the row. */
 type Deletion = check.Checked<typeof check.DELETE> & { removes?: boolean };
-
-/** The fields that the responses of these methods may have. */
-type Response = Pick<GetResponse__Output, "header"> &
-  Partial<GetResponse__Output & DeleteResponse__Output & IncrementResponse__Output & TxnResponse__Output>;
 
 export function replyOf<Value>(header: Header__Output | null, value: Value): Reply<Value> {
   const token = header?.token ? toToken(header.token) : undefined;
@@ -58,20 +47,7 @@ export function levelOf(header: Header__Output | null): number {
   return !header || header.level === "LEVEL_UNSPECIFIED" ? 0 : LEVEL_NUMBERS[unprefixed(header.level)];
 }
 
-function encodeKey(namespace: string, key: Binary): Buffer {
-  return new Writer().bytes(1, namespace).binary(2, key).finish();
-}
-
-function toResult(found: { revision?: string; number?: string; value?: Buffer; ttlMs?: string }): Result {
-  const result = new Result();
-  result.revision = BigInt(found.revision ?? 0);
-  result.number = BigInt(found.number ?? 0);
-  result.ttlMs = Number(found.ttlMs ?? 0);
-  result.value = found.value && detached(found.value);
-  return result;
-}
-
-abstract class KeyOperation implements Operation<Result>, Framed {
+abstract class KeyOperation implements Operation<Result>, Framed<Result> {
   constructor(
     private readonly of: Kind,
     readonly key: Binary,
@@ -97,7 +73,7 @@ abstract class KeyOperation implements Operation<Result>, Framed {
     return this.isWrite;
   }
 
-  get framed(): Framed {
+  get framed(): Framed<Result> {
     return this;
   }
 
@@ -113,29 +89,8 @@ abstract class KeyOperation implements Operation<Result>, Framed {
     return OPERATION_OVERHEAD_BYTES + this.key.length + this.encoded.length;
   }
 
-  get path(): string {
-    return `/holdfast.v1.Cache/${this.of.method}`;
-  }
-
   body(_level: Level): Buffer {
     return this.encoded;
-  }
-
-  request({ namespace, level, token, requestId }: Attempt): Buffer {
-    const target = this.of === TXN ? Buffer.from(namespace) : encodeKey(namespace, this.key);
-    const writer = new Writer(this.sizeBytes + 128).message(1, target).message(2, this.body(level));
-    return writer.message(this.of.identityField, requestId ?? token).finish();
-  }
-
-  reply(bytes: Buffer): Reply<Result> {
-    const response = decode<Response>(`${this.of.method}Response`, bytes);
-    const result = toResult(response.item ?? response);
-    result.deleted = Number(response.deleted ?? 0);
-    result.level = levelOf(response.header);
-    if (response.result) {
-      result.txn = { succeeded: response.result.succeeded, results: response.result.results.map(toResult) };
-    }
-    return { ...replyOf(response.header, result), isLinearizable: this.isRead && isLinearizable(response.header) };
   }
 }
 
@@ -303,7 +258,8 @@ export function txn(compares: TxnPart[], then: TxnPart[], otherwise: TxnPart[]):
 
 /** For Cache.GetTime. */
 export function timeRequest(namespace: string, key: Binary | undefined): Buffer {
-  return new Writer().message(1, encodeKey(namespace, key ?? "")).finish();
+  const named = new Writer().bytes(1, namespace).binary(2, key ?? "");
+  return new Writer().message(1, named.finish()).finish();
 }
 
 /** 0 if the response is damaged. */

@@ -3,7 +3,7 @@ import type { FillRequest } from "../generated/holdfast/v1/FillRequest";
 import type { FillResponse__Output } from "../generated/holdfast/v1/FillResponse";
 import type { LoadRequest } from "../generated/holdfast/v1/LoadRequest";
 import type { LoadResponse__Output } from "../generated/holdfast/v1/LoadResponse";
-import type { Operation } from "../pipeline/call";
+import type { UnaryOperation } from "../pipeline/call";
 import { decode, encode } from "../wire/messages";
 import { type Binary, toBuffer, Writer } from "../wire/protobuf";
 import { replyOf } from "./keys";
@@ -16,7 +16,7 @@ const SAFE_TO_RETRY = {
   framed: undefined,
 } as const;
 
-export function load(key: Binary, request: LoadRequest): Operation<LoadResponse__Output> {
+export function load(key: Binary, request: LoadRequest): UnaryOperation<LoadResponse__Output> {
   return {
     ...SAFE_TO_RETRY,
     name: "load",
@@ -33,7 +33,7 @@ export function load(key: Binary, request: LoadRequest): Operation<LoadResponse_
 }
 
 /** Its value says whether the result was stored, or the ticket renewed. */
-export function fill(key: Binary, request: FillRequest): Operation<boolean> {
+export function fill(key: Binary, request: FillRequest): UnaryOperation<boolean> {
   return {
     ...SAFE_TO_RETRY,
     name: "fill",
@@ -51,7 +51,7 @@ export function fill(key: Binary, request: FillRequest): Operation<boolean> {
 }
 
 /** Waits until write-behind has stored the key's latest change. Without a job, it fails with UNKNOWN_CONSUMER. */
-export function waitForRow(key: Binary): Operation<true> {
+export function waitForRow(key: Binary): UnaryOperation<true> {
   return {
     ...SAFE_TO_RETRY,
     name: "wait",

@@ -1,6 +1,6 @@
 // Deletes a key if it holds a marker. The read and the delete are one operation, so that it keeps its key's turn.
 import { isMarker } from "../caching/markers";
-import type { Attempt, Framed, Operation, Reply } from "../pipeline/call";
+import type { Framed, Operation } from "../pipeline/call";
 import type { Result } from "../wire/frames";
 import type { Binary } from "../wire/protobuf";
 import * as keys from "./keys";
@@ -27,11 +27,7 @@ export class DeleteMarker implements Operation<Result> {
     return this.step.hasRequestId;
   }
 
-  get path(): string {
-    return this.step.path;
-  }
-
-  get framed(): Framed {
+  get framed(): Framed<Result> {
     const step = this.step.framed as Framed;
     return {
       kind: step.kind,
@@ -40,15 +36,6 @@ export class DeleteMarker implements Operation<Result> {
       body: (level, waitedMs) => step.body(level, waitedMs),
       valueFrom: (result) => this.advance(result),
     };
-  }
-
-  request(attempt: Attempt): Buffer {
-    return this.step.request(attempt);
-  }
-
-  reply(response: Buffer, attempt: Attempt): Reply<Result> {
-    const reply = this.step.reply(response, attempt);
-    return { ...reply, value: this.advance(reply.value as Result) };
   }
 
   /** Returns undefined if the delete must follow. */

@@ -4,7 +4,7 @@
 import type { DeleteResponse__Output } from "../generated/holdfast/v1/DeleteResponse";
 import type { ScanPage__Output } from "../generated/holdfast/v1/ScanPage";
 import type { ScanResponse__Output } from "../generated/holdfast/v1/ScanResponse";
-import type { Level, Operation, Pages } from "../pipeline/call";
+import type { Level, Pages, UnaryOperation } from "../pipeline/call";
 import { LEVEL_NUMBERS } from "../wire/frames";
 import { decode, encode } from "../wire/messages";
 import { NO_BYTES, Writer } from "../wire/protobuf";
@@ -20,7 +20,7 @@ export function scanPage(
   from: Buffer,
   { level = "LINEARIZABLE", boundMs }: { level?: Level; boundMs?: number },
   pages: Pages,
-): Operation<Pick<ScanPage__Output, "items" | "next">> {
+): UnaryOperation<Pick<ScanPage__Output, "items" | "next">> {
   return {
     ...ANY_SHARDS,
     sizeBytes: prefix.length,
@@ -45,7 +45,7 @@ export function scanPage(
 }
 
 /** start: the place at which the page begins. */
-export function deletePage(prefix: Buffer, start: Buffer, pages: Pages): Operation<DeleteResponse__Output> {
+export function deletePage(prefix: Buffer, start: Buffer, pages: Pages): UnaryOperation<DeleteResponse__Output> {
   return {
     ...ANY_SHARDS,
     sizeBytes: prefix.length,
@@ -71,7 +71,7 @@ export function deletePage(prefix: Buffer, start: Buffer, pages: Pages): Operati
 }
 
 /** One page of Devices.Find or Devices.Count. */
-export function searchPage<Page>(method: "Find" | "Count", request: object, pages: Pages): Operation<Page> {
+export function searchPage<Page>(method: "Find" | "Count", request: object, pages: Pages): UnaryOperation<Page> {
   return {
     ...ANY_SHARDS,
     sizeBytes: 0,

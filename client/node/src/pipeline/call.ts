@@ -28,13 +28,11 @@ export interface Attempt {
   readonly token: Buffer | undefined;
   /** The message RequestId, if the operation takes one. */
   readonly requestId: Buffer | undefined;
-  /** The time since the first attempt, if an earlier one may have taken effect. Otherwise 0. */
-  readonly waitedMs: number;
 }
 
-/** What a unary response says. Without a value, the operation continues with its next request. */
+/** What a unary response says. */
 export interface Reply<Value> {
-  readonly value?: Value;
+  readonly value: Value;
   readonly token: Token | undefined;
   readonly isLinearizable?: boolean;
   readonly stampMs?: number;
@@ -65,10 +63,8 @@ export interface Operation<Value = unknown> {
   readonly orderedKeys: readonly Binary[];
   /** About what it adds to a frame, or has as a request. */
   readonly sizeBytes: number;
-  /** Undefined: it travels only as a unary call. */
-  readonly framed: Framed | undefined;
-  /** Of a page: what it shares with the other pages. */
-  readonly pages?: Pages;
+  /** Undefined: it is a UnaryOperation. */
+  readonly framed: Framed<Value> | undefined;
   /** The keys whose existence decides its result. */
   readonly testedKeys?: readonly Binary[];
   readonly deletedPrefix?: Binary;
@@ -78,10 +74,17 @@ export interface Operation<Value = unknown> {
   lastingValue?(): Buffer | undefined;
   /** Returns the revision of the settings that a device's report has found, or else 0. */
   desiredRevision?(result: Value): bigint;
-  /** Of the method for its next unary request. */
+}
+
+/** An operation whose attempts are gRPC calls of their own, outside the stream. */
+export interface UnaryOperation<Value = unknown> extends Operation<Value> {
+  readonly framed: undefined;
+  /** Of a page: what it shares with the other pages. */
+  readonly pages?: Pages;
+  /** Of its method. */
   readonly path: string;
   request(attempt: Attempt): Buffer;
-  reply(response: Buffer, attempt: Attempt): Reply<Value>;
+  reply(response: Buffer): Reply<Value>;
 }
 
 /** The forms in which a key can be read: as its value, or as a view of a device's document. */
@@ -100,7 +103,7 @@ export interface Read extends Operation<Result> {
 export type RunKind = "put" | "increment";
 
 /** An operation as a part of a frame. */
-export interface Framed {
+export interface Framed<Value = unknown> {
   /** The number of its field in the message Operation. */
   readonly kind: number;
   /** Empty for a transaction or a call on a device, whose body has the keys. */
@@ -110,14 +113,13 @@ export interface Framed {
    * key. A shard records no failure, so after a lost answer its retry could succeed behind later writes.
    */
   readonly runKind: RunKind | undefined;
-  /** Whether it needs a node with `takesDevices`. */
-  readonly isForDevice?: boolean;
-  /** Whether it also needs one with `writesDevices`. */
-  readonly isSync?: boolean;
-  /** The arguments are those of an Attempt. */
+  /**
+   * level: it may be stronger than that of the operation.
+   * waitedMs: the time since the first attempt, if an earlier one may have taken effect. Otherwise 0.
+   */
   body(level: Level, waitedMs: number): Buffer;
   /** Makes the call's value, which by default is the Result. Without a value, the operation has a further request. */
-  valueFrom?(result: Result, mayLackEarlierAnswer: boolean): unknown;
+  valueFrom?(result: Result): Value | undefined;
 }
 
 export class Call extends Attempts {
@@ -128,12 +130,8 @@ export class Call extends Attempts {
   firstSentAt = 0;
   claimCountAtSend = 0;
   clockCorrections = 0;
-  /** For a device: an attempt was sent where no session keeps its answer. */
-  mayLoseAnswer = false;
   /** An attempt is unanswered. */
   isSent = false;
-  /** Its latest attempt is a unary call. */
-  isUnary = false;
   isDone = false;
   /** It has succeeded or failed its condition, so no earlier write of its key may follow. */
   isDecided = false;

@@ -15,13 +15,13 @@ import { setImmediate, setTimeout } from "../timers";
 import { type Answers, LEVEL_NUMBERS, type Result } from "../wire/frames";
 import { mayPass } from "./attempts";
 import { Backpressure, overloadError, QUEUE_FULL, WAITING_BYTES_MAX } from "./backpressure";
-import { type Attempt, Call, type Operation, type Reply, type Run, type SubmitOptions } from "./call";
+import { Call, type Operation, type Reply, type Run, type SubmitOptions, type UnaryOperation } from "./call";
 import { Fifo } from "./fifo";
 import { KeyOrder } from "./key-order";
 import { OpenCalls } from "./open-calls";
 import { Outbox } from "./outbox";
 import { attemptMs, beginAttempt, chooseLevel, frameOf, unaryAttemptOf } from "./requests";
-import { fitsFrames, type Router } from "./router";
+import type { Router } from "./router";
 
 const UNARY_CALLS_MAX = 256;
 /** Busy keys leave some memory to the others. */
@@ -122,7 +122,7 @@ export class Pipeline {
 
   addLink(link: Link): void {
     const outbox = new Outbox(link.framesMax, {
-      prepare: (run, now) => this.beginAttempts(run, run.calls.length, now),
+      prepare: (run, now) => this.beginAttempts(run, now),
       send: (calls, isDirect, now) => link.sendFrame(frameOf(calls, isDirect, link, this.session, now)),
     });
     this.outboxes.set(link, outbox);
@@ -198,20 +198,18 @@ export class Pipeline {
     chooseLevel(first, this.session);
     const link = this.router.route(run, now);
     if (!link) this.unrouted.push(run);
-    else if (run.isDirect || (fitsFrames(first.operation, link) && link.forwards)) this.outboxes.get(link)?.add(run);
+    else if (first.operation.framed) this.outboxes.get(link)?.add(run);
     else if (first.operation.isUrgent) this.sendUnary(run, link, now);
     else this.unaryRuns.push(run);
   }
 
-  /** Begins the attempts of the run's first calls, after removing the calls that have ended or have no time left. */
-  private beginAttempts(run: Run, count: number, now: number): void {
+  /** Begins the attempts of the run's calls, after removing the calls that have ended or have no time left. */
+  private beginAttempts(run: Run, now: number): void {
     for (const call of run.calls) if (!call.isDone && now > call.sendBy) this.expire(call);
     run.prune();
     for (const call of run.calls) {
-      if (run.unanswered === count) break;
       run.unanswered++;
       call.isSent = true;
-      call.isUnary = false;
       beginAttempt(call, this.session, run.group, now);
     }
   }
@@ -222,38 +220,34 @@ export class Pipeline {
       if (!run) return;
       if (!run.prune()) continue;
       const link = this.router.route(run, now);
-      // It may have waited long enough for its leader to be known.
-      if (!link) this.unrouted.push(run);
-      else if (run.isDirect) this.outboxes.get(link)?.add(run);
-      else this.sendUnary(run, link, now);
+      if (link) this.sendUnary(run, link, now);
+      else this.unrouted.push(run);
     }
   }
 
-  /** Unary calls have no order, so the writes of a run go one at a time. */
+  /** The run has one call, because only writes in frames share runs. */
   private sendUnary(run: Run, link: Link, now: number): void {
-    for (const call of run.calls) this.keepInCluster(call);
-    this.beginAttempts(run, 1, now);
     const [call] = run.calls;
-    if (!call) return;
-    const { operation } = call;
-    const attempt = unaryAttemptOf(call, this.session, now);
+    const operation = call.operation as UnaryOperation;
+    this.keepInCluster(call, operation);
+    this.beginAttempts(run, now);
+    if (call.isDone) return;
+    const attempt = unaryAttemptOf(call, this.session);
     const timeoutMs = attemptMs(call.answerBy - now, false);
     this.unaryCalls++;
-    call.isUnary = true;
     const onEnd = (answer: Buffer | Failure) => {
       this.unaryCalls--;
       call.exchange = undefined;
       this.flushSoon();
-      if (Buffer.isBuffer(answer)) this.onResponse(call, link, answer, attempt);
+      if (Buffer.isBuffer(answer)) this.onResponse(call, link, answer);
       else this.onUnaryFailure(call, link, answer);
     };
     call.exchange = link.callUnary(operation.path, operation.request(attempt), timeoutMs, onEnd, call.options.trace);
   }
 
   /** Ends a page whose earlier pages are of another cluster. */
-  private keepInCluster(call: Call): void {
-    const { pages } = call.operation;
-    if (!pages || call.isDone) return;
+  private keepInCluster(call: Call, { pages }: UnaryOperation): void {
+    if (!pages) return;
     if (pages.hasBegun && pages.generation !== this.session.generation) this.abandon(call, REPLACED);
     else pages.generation = this.session.generation;
   }
@@ -298,7 +292,7 @@ export class Pipeline {
     const { framed } = call.operation;
     let value: unknown;
     try {
-      value = framed?.valueFrom ? framed.valueFrom(result, call.isInDoubt && call.mayLoseAnswer) : result;
+      value = framed?.valueFrom ? framed.valueFrom(result) : result;
     } catch (error) {
       this.onFailure(call, link, unreadable(error));
       return;
@@ -307,10 +301,10 @@ export class Pipeline {
     else this.succeed(call, value);
   }
 
-  private onResponse(call: Call, link: Link, response: Buffer, attempt: Attempt): void {
+  private onResponse(call: Call, link: Link, response: Buffer): void {
     let reply: Reply<unknown>;
     try {
-      reply = call.operation.reply(response, attempt);
+      reply = (call.operation as UnaryOperation).reply(response);
     } catch (error) {
       this.onFailure(call, link, unreadable(error));
       return;
@@ -321,8 +315,7 @@ export class Pipeline {
       this.router.noteGroup(entry.group, 0);
       if (reply.isLinearizable) this.session.tokens.dropClaims(entry, call.claimCountAtSend);
     }
-    if (reply.value === undefined) this.endAttempt(call);
-    else this.succeed(call, reply.value);
+    this.succeed(call, reply.value);
   }
 
   private onUnaryFailure(call: Call, link: Link, failure: Failure): void {
@@ -379,7 +372,7 @@ export class Pipeline {
       if (call.isDone) return;
       this.session.setClock(group, stamp, performance.now());
       // A unary TOO_LATE is always unknown, because of earlier calls. The node names the field if this one had no effect.
-      const wasOnlyLate = call.isUnary && failure.reason === "TOO_LATE" && Boolean(failure.field);
+      const wasOnlyLate = !call.operation.framed && failure.reason === "TOO_LATE" && Boolean(failure.field);
       const hadNoEffect = failure.outcome === "REFUSED" || wasOnlyLate;
       if (!stamp || !hadNoEffect || call.clockCorrections++ >= CLOCK_CORRECTIONS_MAX) {
         this.fail(call, failure);

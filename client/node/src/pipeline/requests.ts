@@ -1,4 +1,5 @@
 // Turns calls into frames and unary attempts: their identities, their tokens and the time that a node gets.
+import type { Link } from "../network/link";
 import type { Range } from "../session/positions";
 import type { Session } from "../session/session";
 import { encodeFrame, type FramedOperation } from "../wire/frames";
@@ -9,15 +10,6 @@ import type { Attempt, Call, Framed } from "./call";
 export const CLOCK_MARGIN_MS = 1000;
 /** A node that forwards may be cut off from the others. It gets a third of the time that is left, or this. */
 const FORWARDED_MS_MIN = 2000;
-/** The feature level from which a session keeps the answer of a device's write for its retry. */
-const DEVICE_ANSWERS_LEVEL = 8;
-
-/** What a node's welcome has said. */
-interface Abilities {
-  readonly takesTraces: boolean;
-  readonly writesDevices: boolean;
-  readonly featureLevel: number;
-}
 
 /** Notes that an attempt leaves now. A write gets its identity only once. */
 export function beginAttempt(call: Call, session: Session, group: number, now: number): void {
@@ -39,17 +31,15 @@ export function chooseLevel(call: Call, session: Session): void {
   }
 }
 
-export function frameOf(calls: Call[], isDirect: boolean, node: Abilities, session: Session, now: number): Buffer {
+export function frameOf(calls: Call[], isDirect: boolean, link: Link, session: Session, now: number): Buffer {
   const token = tokenFor(calls, session);
   const operations: FramedOperation[] = [];
   let answerBy = now;
   for (const call of calls) {
     const framed = call.operation.framed as Framed;
-    const { sequence } = call;
-    const notAfterMs = framed.isForDevice && !node.writesDevices ? 0 : call.notAfterMs;
-    call.mayLoseAnswer ||= node.featureLevel < DEVICE_ANSWERS_LEVEL;
+    const { sequence, notAfterMs } = call;
     const body = framed.body(call.level, waitedMs(call, now));
-    const trace = node.takesTraces ? call.options.trace : undefined;
+    const trace = link.takesTraces ? call.options.trace : undefined;
     operations.push({ sequence, key: framed.framedKey, notAfterMs, kind: framed.kind, body, trace });
     answerBy = Math.max(answerBy, call.answerBy);
   }
@@ -63,15 +53,13 @@ export function frameOf(calls: Call[], isDirect: boolean, node: Abilities, sessi
   });
 }
 
-export function unaryAttemptOf(call: Call, session: Session, now: number): Attempt {
+export function unaryAttemptOf(call: Call, session: Session): Attempt {
   const token = tokenFor([call], session);
-  call.mayLoseAnswer = true;
   return {
     namespace: session.namespace,
     level: call.level,
     token,
     requestId: call.operation.hasRequestId ? requestIdOf(call, session) : undefined,
-    waitedMs: waitedMs(call, now),
   };
 }
 

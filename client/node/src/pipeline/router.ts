@@ -7,17 +7,12 @@ import type { Nodes } from "../network/nodes";
 import type { Session } from "../session/session";
 import type { Shard } from "../session/shard-map";
 import { decode, encode } from "../wire/messages";
-import type { Operation, Run } from "./call";
+import type { Run } from "./call";
 
 const FETCH_EVERY_MS = 250;
 const FETCH_TIMEOUT_MS = 2000;
 /** These say nothing against the node for other calls. */
 const NO_FAULT_OF_THE_NODE = new Set(["BUSY", "NOT_LEADER", "WRONG_SHARD", "LAGGING"]);
-
-/** Whether the link's stream can carry the operation. If not, it travels as a unary call. */
-export function fitsFrames({ framed }: Operation, link: Link): boolean {
-  return framed !== undefined && (link.takesDevices || !framed.isForDevice) && (link.writesDevices || !framed.isSync);
-}
 
 export class Router {
   /** Runs that wait may have a better route now. */
@@ -36,11 +31,11 @@ export class Router {
     const shard = operation.key === undefined ? undefined : this.session.map.locate(operation.key);
     run.group = shard?.group ?? 0;
     const server = shard && this.serverOf(shard, level === "LINEARIZABLE", run.failedNode, now);
-    run.isDirect = server !== undefined && !run.failedNode && fitsFrames(operation, server);
+    run.isDirect = server !== undefined && !run.failedNode && operation.framed !== undefined;
     if (server) return server;
     const link = this.nodes.pick(now, run.failedNode);
     // Answers on a stream name the leader, but those of unary calls do not.
-    const learnsLeader = link?.forwards && fitsFrames(operation, link);
+    const learnsLeader = link !== undefined && operation.framed !== undefined;
     if (operation.key !== undefined && (!shard || (!shard.leader && !learnsLeader))) this.isMapWanted = true;
     return link;
   }

@@ -72,7 +72,6 @@ export class StreamResponse {
   pong = false;
   stored: StoredPrefixes__Output | undefined = undefined;
   throttled = false;
-  featureLevel = 0;
 }
 
 export function encodeHello(session: Buffer): Buffer {
@@ -107,7 +106,6 @@ export function decodeResponse(bytes: Buffer): StreamResponse {
     else if (reader.field === 4) response.pong = reader.uint() !== 0;
     else if (reader.field === 5) response.stored = decode("StoredPrefixes", reader.bytes());
     else if (reader.field === 7) response.throttled = reader.uint() !== 0;
-    else if (reader.field === 8) response.featureLevel = reader.uint();
     else reader.skip();
   }
   return response;
