@@ -24,8 +24,8 @@ TIMEOUT_MS = 4000
 
 
 @asynccontextmanager
-async def three_nodes(home: Path, release: str = ""):
-    async with Cluster(home, release=release) as cluster:
+async def three_nodes(home: Path):
+    async with Cluster(home) as cluster:
         await cluster.start(init=True)
         await cluster.admin.pause_planner()
         words = f"namespace create {NAMESPACE} --hashed --shards 2 --noevict --timeout 60s"

@@ -9,9 +9,8 @@ from concurrent.futures import ThreadPoolExecutor, wait
 import pytest
 from holdfast._shared.cached_values import ABSENT, LOADING, RESERVED, UNCLAIMED
 from holdfast.patterns import BlockingCached
-from holdfast_chaos.cluster import releases
 
-from tests.clients import near, routes
+from tests.clients import near
 from tests.clients.database import BROKEN
 from tests.clients.driving import PACKAGES, PATIENT_MS, Failed, chosen, commands, frozen, plant, refusal
 from tests.integration.process_cluster import eventually
@@ -181,27 +180,6 @@ def test_write_behind_gets_writes_but_no_loaded_values(name, cache, connect, clu
     del database.rows["removed"]
     assert confirm_all(stored, name) == {f"{key}{row}".encode() for row in ("set", "removed", "uncached")}
     assert waiting.result(60) == [None]
-
-
-def test_older_nodes_mean_loading_without_storing(installed, start, database, tmp_path):
-    if not releases.exists("0.5.0"):
-        pytest.skip(releases.why_missing("0.5.0"))
-    database.rows["1"] = 1
-
-    def check(name, endpoints):
-        client = start(name, endpoints).connect(outage_timeout_ms=PATIENT_MS, near={"prefixes": [""]})
-        client("cache", prefix="row/", ttl_ms=HOUR, url=database.url, max_staleness_ms=1000)
-        assert (read(client), read(client), database.reads.pop("1")) == (1, 1, 2), name
-        client("cache", prefix="row/", ttl_ms=HOUR, url=database.url, write_behind=True)
-        assert (refusal(read, client), database.reads) == ("INVALID", {}), name
-        client("close")
-
-    async def go_through():
-        async with routes.three_nodes(tmp_path, "0.5.0") as three:
-            for name in commands(installed, chosen(*PACKAGES)):
-                await asyncio.to_thread(check, name, three.endpoints)
-
-    asyncio.run(go_through())
 
 
 def confirm_all(client, consumer):

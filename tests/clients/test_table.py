@@ -324,6 +324,19 @@ def test_a_delete_without_conditions_reaches_a_device_that_is_not_cached(cluster
 
 
 @packages
+def test_a_device_is_deleted_without_the_right_to_read(name, start, cluster, key):
+    token = cluster.user(f"writer-{name}", "write -n fleet")
+    driver = start(name, cluster.endpoints, **cluster.tenant | {"HOLDFAST_TOKEN": token})
+    writer = driver.connect(namespace="fleet")
+    writer("device_update", device=key, desired='{"mode": "eco"}')
+
+    assert refusal(writer, "device_get", device=key) == "PERMISSION_DENIED"
+    assert refusal(writer, "device_delete", device=key, if_version=2) == "CONDITION_FAILED"
+    assert [writer("device_delete", device=key) for _ in range(2)] == [True, False]
+    writer("close")
+
+
+@packages
 def test_a_device_keeps_the_newest_version_of_its_row(fleet, key):
     def stored():
         desired = fleet("device_get_desired", device=key, level="SESSION")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import shutil
 import signal
 import sys
@@ -11,9 +12,11 @@ from contextlib import ExitStack
 
 import grpc
 import pytest
-from holdfast.v1 import cache_pb2, cache_pb2_grpc
+from holdfast._shared import floor
+from holdfast.v1 import cache_pb2, cache_pb2_grpc, devices_pb2, devices_pb2_grpc
 from holdfast_chaos.cluster import node_process, releases
 from holdfast_chaos.cluster.cluster import Cluster
+from holdfast_chaos.cluster.holdfast_cli import checked_cli
 from holdfast_chaos.cluster.host_network import obstacle
 from holdfast_chaos.cluster.links import CLIENTS, between
 
@@ -25,6 +28,7 @@ from tests.integration.process_cluster import eventually, running
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]  # the first installation takes most of it
 
 NAMES = chosen("python", *PACKAGES)
+TOO_OLD = "0.6.0"
 
 
 @pytest.fixture
@@ -88,15 +92,68 @@ def test_a_count_of_deleted_keys_says_if_it_is_too_low(installed, start, plain, 
     asyncio.run(go_through())
 
 
-@pytest.mark.parametrize("release", ["", "0.4.0"])
-def test_one_reachable_address_is_enough(installed, start, plain, tmp_path, release):
-    """The nodes that lead all shards are silent. With old nodes only the packages get through."""
-    if release and not releases.exists(release):  # old nodes come from git, and a shallow clone lacks them
-        pytest.skip(releases.why_missing(release))
-    names = commands(installed, chosen(*PACKAGES) if release else NAMES)
+def test_a_retried_delete_spares_a_device_that_was_created_again(installed, start, plain, tmp_path):
+    """The answer is lost, and the retry gets it."""
+    drivers = {name: start(name, plain.endpoints) for name in commands(installed, chosen(*PACKAGES))}
+
+    async def check(one, stub, device, driver):
+        client = driver.connect(endpoints=one.endpoints, namespace=routes.NAMESPACE)
+        await faults.asked(client, "device_update", device=device, desired=routes.OLD)
+        one.links.cut([(1, CLIENTS)])
+        answer = client.send("device_delete", device=device)
+        named = {"namespace": routes.NAMESPACE, "device": device}
+
+        def exists():
+            return stub.Get(devices_pb2.DevicesGetRequest(**named), timeout=60).HasField("document")
+
+        await node_process.eventually(lambda: not exists(), "the device is deleted")
+        one.links.cut([(CLIENTS, 1)])
+        stub.Update(devices_pb2.DevicesUpdateRequest(**named, desired=routes.NEW), timeout=60)
+        one.proxies[1].reset()
+        one.links.heal()
+        assert await asyncio.wrap_future(answer) is True, device
+        assert exists(), device
+        client("close")
 
     async def go_through():
-        async with routes.three_nodes(tmp_path, release) as three:
+        async with Cluster(tmp_path, nodes=1) as one:
+            await one.start(init=True)
+            words = f"namespace create {routes.NAMESPACE} --noevict --replicas 1 --timeout 60s"
+            await checked_cli(*words.split(), "--endpoints", one.endpoints)
+            with grpc.insecure_channel(one.specs[0].address) as channel:
+                for name, driver in drivers.items():
+                    await check(one, devices_pb2_grpc.DevicesStub(channel), name, driver)
+
+    asyncio.run(go_through())
+
+
+def test_a_cluster_below_the_floor_is_refused_until_it_is_upgraded(installed, start, plain, tmp_path):
+    if not releases.exists(TOO_OLD):  # old nodes come from git, and a shallow clone lacks them
+        pytest.skip(releases.why_missing(TOO_OLD))
+    drivers = [start(name, plain.endpoints) for name in commands(installed, chosen(*PACKAGES))]
+    with running(tmp_path, nodes=1, environment=releases.environment(TOO_OLD)) as cluster:
+        clients = [driver.connect(endpoints=cluster.endpoints) for driver in drivers]
+        problem = f"the cluster at {cluster.endpoints} is too old for this client (feature level 7)"
+        for client in clients:
+            for op, fields in (("put", {"value": "v"}), ("watch", {})):
+                failure = client.send(op, key="k", **fields).exception(60)
+                assert (failure.reason, failure.outcome) == ("INVALID", "REFUSED")
+                assert f"{problem}: {floor.CURE}" in str(failure)
+
+        cluster.nodes[1].kill()
+        cluster.environment = dict(os.environ)
+        cluster.start()
+        eventually(lambda: not any(c.send("put", key="k", value="v").exception() for c in clients), "writes")
+        for client in clients:
+            client("close")
+
+
+def test_one_reachable_address_is_enough(installed, start, plain, tmp_path):
+    """The nodes that lead all shards are silent."""
+    names = commands(installed, NAMES)
+
+    async def go_through():
+        async with routes.three_nodes(tmp_path) as three:
             three.links.cut(between({CLIENTS}, {2, 3}))
             address = three.specs[0].public_address
             await asyncio.gather(*(routes.use(name, start(name, plain.endpoints), address) for name in names))
