@@ -150,7 +150,7 @@ def _as_keys(value: Any) -> Any:
 def _messages() -> Described:
     """The messages of nodes, devices' documents, rights and backups, with all messages and enums in them."""
     from holdfast.v1 import access_pb2 as access
-    from holdfast.v1 import backup_pb2, device_record_pb2
+    from holdfast.v1 import backup_pb2, cache_pb2, device_record_pb2
 
     modules = (m for p in PACKAGES for m in pkgutil.iter_modules(import_module(p).__path__, f"{p}."))
     files = [import_module(module.name).DESCRIPTOR for module in modules if module.name.endswith("_pb2")]
@@ -158,6 +158,7 @@ def _messages() -> Described:
     waiting = [message for file in files for message in file.message_types_by_name.values()]
     waiting += [row.DESCRIPTOR for row in (access.User, access.Role, access.ApiToken, access.NamespaceAccess)]
     waiting.append(backup_pb2.Records.DESCRIPTOR)
+    waiting.append(cache_pb2.Operation.DESCRIPTOR)  # a log holds it as bytes
     messages: Described = {}
     enums: Described = {}
     while waiting:

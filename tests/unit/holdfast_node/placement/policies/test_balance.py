@@ -213,7 +213,8 @@ def test_hosts_of_sixteen_cores_share_the_work_and_no_shard(hosts):
     world.run()
 
     rows = [world.state.placement, *world.state.shards.values()]
-    assert {len({world.state.nodes[node].host for node in row.replicas}) for row in rows} == {3}
+    spread = [len({world.state.nodes[node].host for node in row.replicas}) for row in rows]
+    assert (spread[0], set(spread[1:])) == (hosts, {3})
     replicas = Counter(node for row in rows[1:] for node in row.replicas)
     leaders = Counter(load.leader for load in world.shards.values())
     assert (len(replicas), max(replicas.values()), max(leaders.values())) == (14 * hosts, 6, 2)
