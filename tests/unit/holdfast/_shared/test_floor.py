@@ -1,4 +1,4 @@
-"""Clients refuse a cluster below the floor. tests/release/test_released_node.py has a real one."""
+"""Clients refuse a cluster below the floor. tests/release/test_below_floor.py has real ones."""
 
 from __future__ import annotations
 
