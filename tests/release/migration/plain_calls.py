@@ -33,3 +33,15 @@ def put_patiently(node: NodeProcess, namespace: str, key: str, value: str) -> in
 
     eventually(is_acknowledged, f"the put of {key} in {namespace} is acknowledged")
     return revisions[0]
+
+
+def serves_reads(node: NodeProcess) -> bool:
+    """Whether the node answers a linearizable read."""
+    assert node.is_running(), node.log()
+    request = cache_pb2.GetRequest(key=cache_pb2.Key(namespace="default", key=b"any"))
+    with node.channel() as channel:
+        try:
+            cache_pb2_grpc.CacheStub(channel).Get(request, timeout=TIMEOUT_S)
+        except grpc.RpcError:
+            return False
+    return True

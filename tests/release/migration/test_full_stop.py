@@ -1,0 +1,93 @@
+"""Today's nodes settle and migrate directories from below the floor, with no command."""
+
+from __future__ import annotations
+
+import pytest
+from holdfast._shared.floor import LEVEL_MIN, RELEASE_MIN
+
+from tests.integration.process_cluster import eventually
+from tests.integration.secured_cluster import command
+from tests.release.migration.judging import Judge
+from tests.release.migration.starting import launch, matrix, start
+from tests.release.migration.unsettled import (
+    CASES,
+    OVERWRITTEN,
+    TAIL,
+    UNDECIDED,
+    levels_of,
+    on_directories,
+)
+
+NODES = (1, 2, 3)
+
+
+@pytest.mark.parametrize("case", matrix(CASES, slow=("0.1.0",)))
+def test_all_nodes_migrate_and_can_then_be_rolled_back(case, tmp_path):
+    with on_directories(case, tmp_path) as cluster:
+        judge = Judge(case, cluster)
+
+        start(cluster, *NODES)
+
+        judge.assert_migrated("migrated")
+        judge.assert_replicas_agree()
+        cluster.close()
+        start(cluster, *NODES, release=RELEASE_MIN)
+        judge.assert_migrated("rolled back")
+        judge.assert_replicas_agree()
+
+
+@pytest.mark.parametrize(("case", "late"), matrix(CASES, NODES, slow=("0.6.0", 3)))
+def test_a_majority_migrates_and_a_late_node_follows(case, late, tmp_path):
+    """The late node applies its old entries while the cluster is already at the floor."""
+    with on_directories(case, tmp_path) as cluster:
+        judge = Judge(case, cluster)
+        # Without node 1 nobody has its last entry. Without node 2, only node 1 can be elected.
+        judge.has_undecided = {1: False, 2: True}.get(late)
+
+        start(cluster, *(number for number in NODES if number != late))
+
+        judge.assert_migrated("without one")
+        start(cluster, late)
+        judge.assert_migrated("with all")
+        judge.assert_replicas_agree()
+
+
+@pytest.mark.parametrize(("case", "survivor"), matrix(CASES, NODES, slow=("0.1.0", 1)))
+def test_a_single_survivor_is_recovered(case, survivor, tmp_path):
+    """A recovery keeps every entry in the survivor's logs, acknowledged or not, under a new revision."""
+    with on_directories(case, tmp_path) as cluster:
+        judge = Judge(case, cluster)
+        lost = ",".join(str(number) for number in NODES if number != survivor)
+        asking = f"--endpoints {cluster.address(survivor)}"
+        launch(cluster, survivor)
+
+        eventually(lambda: command(cluster, f"recover plan {asking}", None).get("plan"), "there is a plan")
+        plan = command(cluster, f"recover plan {asking}")["plan"]
+        command(cluster, f"recover apply {plan} --confirm-off {lost} {asking}")
+
+        eventually(cluster.nodes[survivor].is_ready, "the survivor is ready")
+        expected = _values_on(judge.record, survivor)
+        for namespace, values in expected.items():
+            assert {key: value for key, (value, _) in judge.keys(namespace).items()} == values, namespace
+            with judge.connect(namespace) as client:
+                client.put("a/recovered", "")
+                client.put("z/recovered", "")
+        assert command(cluster, f"cluster upgrade {asking}")["active_level"] >= LEVEL_MIN
+        eventually(lambda: min(levels_of(tmp_path, survivor)) >= LEVEL_MIN, "it has stored the level")
+
+
+def _values_on(record, node):
+    """Namespace -> key -> value, for all that is in the node's logs."""
+    values = {
+        namespace: {key: value for key, (value, _) in keys.items()}
+        for namespace, keys in record["acknowledged"].items()
+    }
+    if node == 1:
+        values[TAIL][UNDECIDED] = UNDECIDED
+    if node == 3:
+        values[TAIL][OVERWRITTEN] = OVERWRITTEN
+        for namespace, keys in record["missing on node 3"].items():
+            for key in keys:
+                del values[namespace][key]
+    del values["moving"]  # one of the nodes has only a copy
+    return values
