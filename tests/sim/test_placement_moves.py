@@ -94,7 +94,7 @@ def test_a_call_that_waits_for_the_shards_outlasts_a_move() -> None:
 
     moved(cluster, *(number for number in HERE if number != leader.number % 3 + 1), 4)
 
-    cluster.until(lambda: controller.ask_for_policy("default", epoch) == ([], []), 1.0)
+    cluster.until(lambda: controller.ask_for_policy("default", epoch) == [], 1.0)
 
 
 @pytest.mark.slow

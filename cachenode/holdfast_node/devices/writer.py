@@ -391,7 +391,7 @@ class DeviceWriter:
             call.is_at_shard = False
             try:
                 if isinstance(outcome, HoldfastError):
-                    self._handle_failure(call, outcome if op.level == 0 else outcome.under(Outcome.REFUSED))
+                    self._handle_failure(call, outcome.under(Outcome.REFUSED) if op.level else outcome)
                 elif op.level:
                     self._handle_round(call, age_of(outcome[2]))
                 elif isinstance(result := outcome[at], HoldfastError) or result.error:

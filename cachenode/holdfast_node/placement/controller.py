@@ -35,7 +35,6 @@ from holdfast_raft.errors import RaftError
 from holdfast_raft.platform.clock import Clock
 
 from holdfast_node.cache.seal import Target
-from holdfast_node.feature_levels import POLICY_ORDERS_LEVEL
 from holdfast_node.namespace_limits import NO_LIMITS
 from holdfast_node.placement import node_messages, plan_steps
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Refusal, StoredShard
@@ -85,18 +84,6 @@ class ReceivedReport(NamedTuple):
 
     report: Report
     at: float
-
-
-class Confirmations(NamedTuple):
-    """The shards that have not confirmed a policy.
-
-    Attributes:
-        missing: The shards whose confirmation is still outstanding.
-        unable: The shards whose leaders know the policy, but run a release that cannot confirm it.
-    """
-
-    missing: list[int]
-    unable: list[int]
 
 
 class PlacementController:
@@ -523,33 +510,28 @@ class PlacementController:
         """Returns the cluster metadata that every node should have."""
         return metadata_of(self.replica.state, self.map())
 
-    def ask_for_policy(self, namespace: str, epoch: int) -> Confirmations:
+    def ask_for_policy(self, namespace: str, epoch: int) -> list[int]:
         """Orders a namespace's shards to confirm its policy of `epoch`, and returns those that have not.
 
         Call it repeatedly until they have.
         """
         if self._successor is not None and self._successor.replica.state.epoch >= epoch:
             return self._successor.ask_for_policy(namespace, epoch)  # it gets the reports now
-        now, unconfirmed = self._clock.monotonic(), Confirmations([], [])
+        now = self._clock.monotonic()
+        unconfirmed = []
         leaders = {
-            replica.group: (node, last.report, replica)
+            replica.group: (node, replica)
             for node, last in self._by_age()
             for replica in last.report.replicas
             if replica.leads
         }
         for group in sorted(shard.group for shard in self.replica.state.shards_of(namespace)):
             if group not in leaders:
-                unconfirmed.missing.append(group)
+                unconfirmed.append(group)
                 continue
-            node, report, replica = leaders[group]
-            if report.program_level < POLICY_ORDERS_LEVEL:
-                (
-                    unconfirmed.unable
-                    if report.epoch >= epoch and replica.has_quorum
-                    else unconfirmed.missing
-                ).append(group)
-            elif replica.confirmed_epoch < epoch:
-                unconfirmed.missing.append(group)
+            node, replica = leaders[group]
+            if replica.confirmed_epoch < epoch:
+                unconfirmed.append(group)
                 self._send_order(node, node_messages.PolicyOrder(group, epoch), now)
         return unconfirmed
 

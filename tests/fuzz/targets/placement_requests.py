@@ -82,7 +82,7 @@ _CONTROLLER = SimpleNamespace(
     progress={},
     memory=NO_MEMORY,
     last_reports={},
-    ask_for_policy=lambda *_: SimpleNamespace(missing=[], unable=[]),
+    ask_for_policy=lambda *_: [],
     loads=lambda: SimpleNamespace(shards={}),
     metadata=lambda: ClusterMetadata(MAP, (), ()),
 )

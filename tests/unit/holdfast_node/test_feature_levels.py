@@ -115,7 +115,7 @@ def test_a_stored_level_raises_the_format_of_the_directory(tmp_path):
     """A program refuses a format above its own."""
 
     def opened():
-        return DataDirectory.open(tmp_path, cluster_id="c", node=1, shape=[], init=True)
+        return DataDirectory.open(tmp_path, cluster_id="c", node=1, shape=[], init=True, level=0)
 
     with opened() as directory:
         directory.store_level(1)

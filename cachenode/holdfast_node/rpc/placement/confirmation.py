@@ -36,10 +36,10 @@ async def confirm_settings(
     epoch = leading.state.epoch
     call = leading.call
     until = call.deadline - min(MARGIN_MAX_S, (call.deadline - call.began) / 10)
-    while (answers := leading.controller.ask_for_policy(namespace, epoch)).missing:
+    while unconfirmed := leading.controller.ask_for_policy(namespace, epoch):
         if now() + 2 * POLL_S >= until:
             message = (
-                f"the settings of namespace {namespace} are stored, but {_shards(answers.missing)} not"
+                f"the settings of namespace {namespace} are stored, but {_shards(unconfirmed)} not"
                 " confirmed them, and may still follow earlier ones, such as evicting keys. See"
                 f" `holdfast cluster health`, then {remedy}"
             )

@@ -20,7 +20,6 @@ from holdfast_node.placement.commands import (
     SetNamespace,
 )
 from holdfast_node.placement.content import Answer
-from holdfast_node.placement.controller import Confirmations
 from holdfast_node.placement.node_messages import ClusterMetadata, TransferOrder
 from holdfast_node.placement.plan import Kind, Part, Phase
 
@@ -124,7 +123,7 @@ def test_settings_of_a_namespace_reach_its_shards() -> None:
     cluster.until(lambda: all(node.shard(SOURCE).reads.strict_ttl for node in cluster.on()))
 
 
-def confirmations(cluster: Cores) -> Confirmations:
+def unconfirmed(cluster: Cores) -> list[int]:
     """One round of a call that has changed the namespace."""
     controller = cluster.conducting().core.controller
     assert controller is not None
@@ -142,10 +141,10 @@ def test_a_confirmed_noevict_holds_against_a_leader_that_knows_only_the_switch_b
     cluster.ask(SetNamespace("default", eviction=Eviction.CLOCK))
     cluster.until(lambda: bool(deaf.missed))
     cluster.ask(SetNamespace("default", eviction=Eviction.NOEVICT))
-    assert not cluster.world.run_until(lambda: not confirmations(cluster).missing, 1.0)
+    assert not cluster.world.run_until(lambda: not unconfirmed(cluster), 1.0)
 
     leader.core.agent._receiver = leader.core
-    cluster.until(lambda: confirmations(cluster) == ([], []))
+    cluster.until(lambda: unconfirmed(cluster) == [])
     lagging.core.update_metadata(deaf.missed[0])
     cluster.told(TransferOrder(SOURCE, lagging.number))
     cluster.until(lambda: cluster.led() is lagging)
@@ -174,7 +173,7 @@ def test_sleeping_shards_confirm_a_policy_again_and_again() -> None:
         cluster.world.run_for(3.0)
         cluster.ask(SetNamespace("default", budget_bytes))
         cluster.until(lambda: _all_know(cluster))
-        cluster.until(lambda: confirmations(cluster) == ([], []), 0.1)  # sooner than a regular report
+        cluster.until(lambda: unconfirmed(cluster) == [], 0.1)  # sooner than a regular report
         assert {cluster.led(g).shard(g).state.policy.budget_bytes for g in (2, 3)} == {budget_bytes}
 
 
