@@ -194,8 +194,8 @@ class Writes:
             self._pop_first()
         if refusal := self.refusal():
             self._settle(write, refusal, group.applied_index)
-        elif self._shard.state.level < LEVEL_MIN:  # it is new, or was migrated; its leader raises the level
-            message = "the shard is starting, and takes writes in a moment"
+        elif self._shard.state.level < LEVEL_MIN and self._shard.cluster_level < LEVEL_MIN:
+            message = "the shard waits for the placement group, because it is new or is being migrated"
             early = error(Reason.BUSY, message, field=EARLY, retry_after_ms=RETRY_AFTER_MS)
             self._settle(write, early, group.applied_index)
         elif self._queue and self._queue[0].is_held and self._has_reserve(write):
@@ -265,7 +265,7 @@ class Writes:
         if not group.is_leader:
             if self._queue and group.leader != self._shard.node:
                 self.refuse_queue()
-        elif may_stamp:
+        elif may_stamp and self._shard.state.level >= LEVEL_MIN:  # its first entries raise the level
             while self._queue and group.can_propose():
                 if self._proposed_at and self._is_stalled():
                     self._held_by = self._latest_times
