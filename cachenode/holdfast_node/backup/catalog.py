@@ -63,14 +63,15 @@ def require_restore(table: AccessTable, restore_id: int) -> pb.Restore:
     return restore
 
 
-async def formed_for(call: Call, context: NodeContext) -> None:
-    """Waits until the cluster has formed, unless the caller is the local administrator.
+async def cluster_known_for(call: Call, context: NodeContext) -> None:
+    """Waits until the node knows its cluster, unless the caller is the local administrator.
 
     The exception applies once the node knows its incarnation. It lets the administrator back up a node that
-    has lost its access table.
+    has lost its access table. The cluster may be below the floor, so that the survivors of a lost majority
+    can be backed up before their recovery.
     """
     if not (context.incarnation and call.caller.name == LOCAL):
-        await context.formed()
+        await context.cluster_known()
 
 
 def _saved_rows(table: AccessTable) -> dict[str, bytes]:
@@ -124,7 +125,7 @@ class CatalogCalls:
         if not request.own_copy:
             return await self._writer.leader.at_leader(self._get, request, call)
         context, core = self._context, self._core
-        await formed_for(call, context)
+        await cluster_known_for(call, context)
         shards, table = context.routing.live_map(), context.authorizer.table
         catalog = pb.Catalog(
             cluster_id=context.cluster_id,

@@ -16,7 +16,7 @@ from holdfast.shardmap import Shard as MapEntry
 from holdfast.v1 import backup_pb2 as pb
 from holdfast_raft.errors import RaftError
 
-from holdfast_node.backup.catalog import CatalogCalls, formed_for, require_restore
+from holdfast_node.backup.catalog import CatalogCalls, cluster_known_for, require_restore
 from holdfast_node.backup.times import BackupTimes
 from holdfast_node.cache.encoding.commands import RestoredKeys, encode_restored
 from holdfast_node.cache.encoding.snapshot import Image
@@ -76,7 +76,7 @@ class BackupService:
         return shard
 
     async def _read_shard(self, request: pb.ReadShardRequest, call: Call) -> None:
-        await formed_for(call, self._context)
+        await cluster_known_for(call, self._context)
         shard = self._shard(request.group)
         if self._readers.locked():
             raise error(Reason.BUSY, f"this node is sending {READERS_MAX} shards", retry_after_ms=1000)

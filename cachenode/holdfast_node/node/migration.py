@@ -1,6 +1,6 @@
 """A node's part in migrating a cluster from below the floor (docs/internals/feature-levels.md#the-floor).
 
-1. `check_peers` refuses the start if a peer still serves below the floor. It writes nothing.
+1. `PeerQuery.check_start` refuses the start if a peer still serves below the floor. It writes nothing.
 2. `store_floor` makes releases below the floor refuse the data directory.
 
 The node then opens its logs as always, and the placement leader raises the level (placement/controller.py).
@@ -13,8 +13,11 @@ Invariants:
 
 from __future__ import annotations
 
+import asyncio
+from typing import Final
+
 from holdfast._shared import system
-from holdfast._shared.floor import CURE, LEVEL_MIN
+from holdfast._shared.floor import CURE, LEVEL_MIN, RELEASE_MIN
 from holdfast_raft.transport.handshake_codec import Hello
 from holdfast_raft.transport.handshake_rules import HandshakeRules
 from holdfast_raft.transport.level_query import ask_levels, query_hello
@@ -30,25 +33,56 @@ from holdfast_node.node.data_directory import NODE, DataDirectory, DirectoryRefu
 from holdfast_node.placement.cluster import ids
 from holdfast_node.placement.node_messages import NodeMetadata
 
+ASK_EVERY_S: Final = 2.0
 
-async def check_peers(
-    config: Config, directory: DataDirectory, hello: Hello, tls: PeerTls | None, resolve: Resolver
-) -> bool:
-    """Returns whether a peer reports that the cluster has reached the floor without this node.
 
-    Raises DirectoryRefusedError if none does, and a peer serves below the floor.
-    """
-    peers = _peer_addresses(config, directory)
-    rules = HandshakeRules(query_hello(hello, LEVEL_MIN), peers, directory, system, tls, resolve=resolve)
-    levels = await ask_levels(rules, peers.values())
-    if levels.below and not levels.reached:
-        serving = ids(sorted(node for node, address in peers.items() if address in levels.below))
-        raise DirectoryRefusedError(
-            f"the cluster is too old for a rolling upgrade to version {hello.version}, and its former"
-            f" version still runs on the nodes {serving}. Nothing in {directory.path} was changed, so that"
-            f" version can start again. To upgrade the cluster, {CURE}"
+class PeerQuery:
+    """Asks the other nodes whether the cluster has reached the floor."""
+
+    def __init__(
+        self, config: Config, directory: DataDirectory, hello: Hello, tls: PeerTls | None, resolve: Resolver
+    ) -> None:
+        """Prepares the query of the node that `hello` describes."""
+        self._config = config
+        self._directory = directory
+        self._version = hello.version
+        question = query_hello(hello, LEVEL_MIN)
+        self._rules = HandshakeRules(question, {}, directory, system, tls, resolve=resolve)
+
+    async def check_start(self) -> bool:
+        """Returns whether a peer reports that the cluster has reached the floor without this node.
+
+        Raises DirectoryRefusedError if none does, and a peer serves below the floor.
+        """
+        peers = _peer_addresses(self._config, self._directory)
+        levels = await ask_levels(self._rules, peers.values())
+        if levels.below and not levels.reached:
+            raise self._refusal([node for node, address in peers.items() if address in levels.below])
+        return bool(levels.reached)
+
+    def _refusal(self, serving: list[int]) -> DirectoryRefusedError:
+        path = self._directory.path
+        if self._directory.stored_level < LEVEL_MIN:
+            data = f"Nothing in {path} was changed, so the former version can start again"
+        else:
+            data = f"The data in {path} needs {RELEASE_MIN} or later"
+        return DirectoryRefusedError(
+            f"the cluster is too old for a rolling upgrade to version {self._version}, and its former version"
+            f" still runs on the nodes {ids(sorted(serving))}. {data}. To upgrade the cluster, {CURE}"
         )
-    return bool(levels.reached)
+
+    async def ask_until_migrated(self) -> None:
+        """Stores that the floor is active once a peer says so, unless the node hears it from the cluster.
+
+        The peers may have been silent at the start, and run the floor's own release, which this node does not
+        admit before.
+        """
+        while self._directory.active_level < LEVEL_MIN:
+            await asyncio.sleep(ASK_EVERY_S)
+            peers = _peer_addresses(self._config, self._directory)
+            levels = await ask_levels(self._rules, peers.values())
+            if levels.reached:
+                await asyncio.to_thread(self._directory.store_level, LEVEL_MIN, is_active=True)
 
 
 def _peer_addresses(config: Config, directory: DataDirectory) -> dict[int, str]:

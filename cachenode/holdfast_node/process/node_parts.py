@@ -57,6 +57,7 @@ from holdfast_node.node.data_directory import (
     SecondProcessError,
 )
 from holdfast_node.node.load_stats import LoadStats
+from holdfast_node.node.migration import PeerQuery
 from holdfast_node.node.moved_nodes import AddressUpdates
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import node_messages
@@ -161,6 +162,7 @@ class NodeParts:
         self._forwarder = machine.forwarder(tls)
         stack.push_async_callback(self._forwarder.close)
         self._identity = IdentityRules(config, directory, stopping, self._peer_moved)
+        self._hello = own_hello(config, directory, self._clock.wall_ms(), self._forwarder.proof)
         self._transport = self._make_transport(directory)
         self._driver = self._make_driver(disk, committed)
         self._metadata_store = MetadataStore(config, directory, self._driver)
@@ -362,10 +364,9 @@ class NodeParts:
             self._fatal(TimeoutError(fault or f"a write has not ended within {STALLED_AFTER:g} s"))
 
     def _make_transport(self, directory: DataDirectory) -> TcpTransport:
-        hello = own_hello(self.config, directory, self._clock.wall_ms(), self._forwarder.proof)
         resolve = self._forwarder.lookups.addresses
         return TcpTransport(
-            hello,
+            self._hello,
             directory,
             self._identity,
             loop=self._loop,
@@ -470,6 +471,9 @@ class NodeParts:
         background += [self._access_sync.run(), self._access_sync.keep_stored(), self._watch_replicas()]
         background += [self._make_keeper().run(), self._namespaces.mark_counters()]
         background += [Repacking(self._core).run(), self._indexes.run()]
+        resolve = self._forwarder.lookups.addresses
+        query = PeerQuery(self.config, self._directory, self._hello, self._tls, resolve)
+        background.append(query.ask_until_migrated())
         background += self._machine.chores(self.config.data_dir)
         background.append(disk_watch.watch_directory(self._directory_check, self._driver.disk, self._fatal))
         if self._tls is not None:

@@ -308,7 +308,8 @@ async def _is_floor_active(config: Config, machine: Machine) -> bool:
     channels = machine.forwarder(tls)
     try:
         hello = own_hello(config, directory, system.wall_ms(), channels.proof)
-        return await migration.check_peers(config, directory, hello, tls, channels.lookups.addresses)
+        query = migration.PeerQuery(config, directory, hello, tls, channels.lookups.addresses)
+        return await query.check_start()
     finally:
         await channels.close()
 

@@ -17,6 +17,7 @@ import logging
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from typing import NamedTuple, TypeVar
 
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast._shared.text import group_text
 from holdfast.errors import HoldfastError, MethodNotSupportedError, Reason, error
@@ -102,7 +103,15 @@ class Coordinator:
         # time.
         surveyed = await self._survey(Step(), answers.keys(), addresses)
         _check(surveyed.outcome, me)
+        self._check_programs(surveyed.outcome)
         return surveyed
+
+    def _check_programs(self, outcome: Outcome) -> None:
+        """Raises HoldfastError if a survivor runs a program that this node would not admit as a peer."""
+        for node, survey in outcome.surveys.items():
+            # A program that names no level knows at most that of the floor.
+            if (survey.program_level or LEVEL_MIN) < self._directory.program_level_min:
+                raise _refusal(f"node {node} runs an older version: upgrade it, or stop it")
 
     async def _first_answer(self, node: int, address: str) -> pb.RecoverySurvey | None:
         """Fetches a node's recovery survey, or returns None if no node or a different one answers."""

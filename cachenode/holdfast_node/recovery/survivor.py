@@ -41,6 +41,7 @@ from holdfast_node.cache.encoding.commands import (
 from holdfast_node.cache.keyspace.record import RECORD_OVERHEAD
 from holdfast_node.cache.state import State
 from holdfast_node.config import Config
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.free_in_steps import free_in_steps
 from holdfast_node.node.data_directory import RECOVERY, RESTORE_OR_RESET, DataDirectory, DirectoryRefusedError
 from holdfast_node.node.local_replicas import FIRST_POSITION
@@ -182,6 +183,7 @@ class Survivor:
             attempt=self.latest(),
             strangers=self._strangers,
             free_bytes=shutil.disk_usage(self._directory.path).free,
+            program_level=LEVEL_MAX,
         )
         for closed in self._closed.values():
             response.replicas.append(closed.status)

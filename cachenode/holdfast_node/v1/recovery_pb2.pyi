@@ -189,6 +189,7 @@ class RecoverySurvey(_message.Message):
     ATTEMPT_FIELD_NUMBER: _builtins.int
     STRANGERS_FIELD_NUMBER: _builtins.int
     FREE_BYTES_FIELD_NUMBER: _builtins.int
+    PROGRAM_LEVEL_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     cluster_incarnation: _builtins.int
     metadata: _builtins.bytes
@@ -197,6 +198,8 @@ class RecoverySurvey(_message.Message):
     """Its copy of the access table. Version 0: it has none."""
     free_bytes: _builtins.int
     """Of the disk with its data."""
+    program_level: _builtins.int
+    """The highest feature level that its program knows. 0: it runs 0.7.0 or an earlier release."""
     @_builtins.property
     def node(self) -> _placement_pb2.PlacementNode:
         """The answering node: id, addresses, zone and incarnation."""
@@ -231,10 +234,11 @@ class RecoverySurvey(_message.Message):
         attempt: Global___RecoveryAttempt | None = ...,
         strangers: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
         free_bytes: _builtins.int = ...,
+        program_level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "access_version", b"access_version", "attempt", b"attempt", "cluster_id", b"cluster_id", "cluster_incarnation", b"cluster_incarnation", "connected", b"connected", "free_bytes", b"free_bytes", "metadata", b"metadata", "node", b"node", "replicas", b"replicas", "strangers", b"strangers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "access_version", b"access_version", "attempt", b"attempt", "cluster_id", b"cluster_id", "cluster_incarnation", b"cluster_incarnation", "connected", b"connected", "free_bytes", b"free_bytes", "metadata", b"metadata", "node", b"node", "program_level", b"program_level", "replicas", b"replicas", "strangers", b"strangers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

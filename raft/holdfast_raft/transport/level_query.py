@@ -21,7 +21,8 @@ _ADMITTED_BY_FIRST_RELEASE: Final = ("is out of range", "waits to be dialled")
 class PeerLevels(NamedTuple):
     """The peers that have answered a query, by address.
 
-    A peer is in neither list if it is silent, belongs to another cluster, or is being migrated itself.
+    A peer is in neither list if it is silent, belongs to another cluster, or is new or being migrated
+    itself.
     """
 
     reached: list[str]

@@ -137,6 +137,7 @@ def test_a_peer_must_know_the_level_that_this_node_asks_for(active, needed, prog
     """While it migrates, it asks for more than the active level."""
     members = Members()
     members.active_level, members.program_level_min = active, needed
+    members.cluster_incarnation = 7
     own = HandshakeRules(rules().hello, {1: ""}, members, At(0))
 
     objection = own.objection(Hello("blue", 1, 1000, "", "", 1, "", program_level=program))

@@ -13,23 +13,26 @@ from tests.unit.holdfast_raft.peers import Members, Node, running
 
 
 @pytest.mark.parametrize(
-    ("active", "needed", "cluster", "verdict"),
+    ("active", "needed", "incarnation", "cluster", "verdict"),
     [
-        (8, 8, "blue", "reached"),
-        (9, 9, "blue", "reached"),
-        (7, 7, "blue", "below"),
-        (7, 9, "blue", None),
-        (7, 7, "green", None),
-        (8, 8, "green", None),
+        pytest.param(8, 8, 7, "blue", "reached", id="at the level"),
+        pytest.param(9, 9, 7, "blue", "reached", id="above"),
+        pytest.param(7, 7, 7, "blue", "below", id="below"),
+        pytest.param(7, 9, 7, "blue", None, id="migrating"),
+        pytest.param(9, 9, 0, "blue", None, id="new, with a guessed level"),
+        pytest.param(7, 7, 7, "green", None, id="another cluster below"),
+        pytest.param(8, 8, 7, "green", None, id="another cluster"),
     ],
-    ids=["at the level", "above", "below", "migrating", "another cluster below", "another cluster"],
 )
-def test_a_query_tells_whether_a_peer_serves_below_a_level(active, needed, cluster, verdict, caplog):
+def test_a_query_tells_whether_a_peer_serves_below_a_level(
+    active, needed, incarnation, cluster, verdict, caplog
+):
     """It opens no link, and the peer logs no refusal."""
 
     async def run():
         peer = Node(2)
         peer.members.active_level, peer.members.program_level_min = active, needed
+        peer.members.cluster_incarnation = incarnation
         async with running(peer):
             peer.transport.set_peers({1: "127.0.0.1:1"})
             hello = query_hello(Hello(cluster, 1, 1000, "", "0.8.0", 1, "", program_level=9), 8)
