@@ -1,50 +1,23 @@
-"""Reads the rows of `holdfast device history`."""
+"""Builds the rows of `holdfast device history`, of which there may be more than Devices.History returns."""
 
 from __future__ import annotations
 
-from typing import Final
+import base64
+from typing import Any
 
-from holdfast._admin.clients import call_devices
-from holdfast._shared.documents import patches
-from holdfast._shared.protocol.argument_types import text
-from holdfast.client import Client
-from holdfast.v1.devices_pb2 import DeviceFieldChange, DevicesHistoryRequest, DevicesHistoryResponse
+from holdfast._shared.documents import history, patches
+from holdfast._shared.documents.document import SECTIONS
+from holdfast.devices import Device
 
 from holdfast_cli.output import Fields
 
-ROWS_MAX: Final = 1000
-"""The highest `limit` of Devices.History."""
 
-
-async def read(client: Client, device: str, section: str, limit: int) -> DevicesHistoryResponse | None:
-    """Returns the latest changes of a device, or None if it has neither a document nor a history.
-
-    An empty `section` means all of them.
-    """
-    request = DevicesHistoryRequest(
-        device=text(device, "device"), section=section, limit=min(limit, ROWS_MAX)
-    )
-    history: DevicesHistoryResponse = await call_devices(client, request)
-    if history.changes or await client.devices.get(device) is not None:
-        return history
-    # Another section may show that the device was deleted.
-    of_all_sections = await call_devices(client, DevicesHistoryRequest(device=device, limit=1))
-    return history if of_all_sections.changes else None
-
-
-def row_of(change: DeviceFieldChange) -> Fields:
-    row: Fields = {
-        "revision": change.revision,
-        "time_ms": change.time_ms or None,
-        "section": change.section,
-        "path": change.path,
-        "value": patches.loads(change.value),
-    }
-    if change.previous:  # the shard still has the write
-        row |= {"author": change.author, "previous": patches.loads(change.previous)}
-    if change.rollout:
-        row |= {"rollout": change.rollout, "taken_back": change.taken_back}
-    return row
+def rows(device: str, kept: dict[str, Fields], current: Device | None) -> list[Fields]:
+    """Returns a row for each changed field, newest first. `kept` has a Cache.History by section."""
+    sections: dict[str, Any] = {name: getattr(current, name) for name in SECTIONS} if current else {}
+    stamped = {name: (section, section.stamps) for name, section in sections.items()}
+    writes = {name: [*map(_write, response["changes"])] for name, response in kept.items()}
+    return [row for each in history.rows(device, writes, stamped) for row in each]
 
 
 def made_by(row: Fields) -> str:
@@ -52,3 +25,10 @@ def made_by(row: Fields) -> str:
     name = row.get("rollout")
     rollout = name and f"(rollout {patches.printable(name)}{', taken back' * row['taken_back']})"
     return " ".join(filter(None, (row.get("author"), rollout)))
+
+
+def _write(change: Fields) -> history.Write:
+    event = change["event"]
+    previous, value = (base64.b64decode(event.get(f"{name}_b64") or "") for name in ("previous", "value"))
+    is_touch = event["kind"] == "touched"
+    return history.Write(event["revision"], change["author"], change["stamp_ms"], previous, value, is_touch)

@@ -11,6 +11,7 @@ import click
 from holdfast._shared.documents import patches
 from holdfast.errors import ConditionFailedError, PermissionDeniedError
 
+from holdfast_cli.calls import call_admin, sendable
 from holdfast_cli.commands import (
     CommandError,
     Function,
@@ -24,9 +25,11 @@ from holdfast_cli.commands import (
 from holdfast_cli.data.client import call_cluster, wait_option, wait_until_stored
 from holdfast_cli.devices import assignments, changes, finding, showing, syntax_hints
 from holdfast_cli.devices import transfer_commands as transfer
+from holdfast_cli.lazy import cache_pb2
 from holdfast_cli.output import (
     Columns,
     Fields,
+    json_fields,
     print_json,
     print_notes,
     print_result,
@@ -36,6 +39,7 @@ from holdfast_cli.output import (
 from holdfast_cli.parameters import LABEL
 
 if TYPE_CHECKING:
+    from holdfast._admin.methods import Admin
     from holdfast.devices import Changes, Device, Devices, Updated
 
 T = TypeVar("T")
@@ -415,23 +419,27 @@ def history(options: Options, device: str, section: str | None, limit: int, name
     column. To record users, and the time at which a document is deleted, run `holdfast auth namespace NAME
     --authors`.
     """
-    kept = call_cluster(
-        options, namespace, None, lambda client: changes.read(client, device, section or "", limit)
-    )
-    kept = _existing(kept, device, namespace)
-    rows = [changes.row_of(change) for change in kept.changes]
+    current = _call_devices(options, namespace, lambda devices: devices.get(device))
+    with sendable():
+        key = cache_pb2.Key(namespace=namespace, key_text=device)
+
+    async def read(admin: Admin) -> dict[str, Fields]:
+        names = [section] if section and current else showing.SECTIONS  # any of them shows a deleted device
+        asked = {name: cache_pb2.HistoryRequest(key=key, limit=1000, device_section=name) for name in names}
+        return {name: json_fields(await admin.history(request)) for name, request in asked.items()}
+
+    kept = call_admin(options, read)
+    _existing(current or any(each["changes"] for each in kept.values()), device, namespace)
+    rows = [row for row in changes.rows(device, kept, current) if section in (None, row["section"])]
     columns: Columns[Fields] = {
         "REVISION": "revision", "TIME": ("time_ms", time_text), "USER": changes.made_by,
         "FIELD": lambda row: row["section"] + patches.printable(row["path"]),
         "FROM": lambda row: showing.cell(row["previous"]) if "previous" in row else "?",
         "TO": lambda row: showing.cell(row["value"]),
     }  # fmt: skip
-    print_rows(options, rows, columns)
-    if kept.more and len(rows) == limit < changes.ROWS_MAX:
+    print_rows(options, rows[:limit], columns)
+    if len(rows) > limit:
         note("there are older changes: raise --limit" + ", or choose a --section" * (not section))
-    elif kept.more:
-        most = f"there are older changes, but at most {changes.ROWS_MAX} rows or 1 MiB are shown"
-        note(most + ": choose a --section" * (not section))
 
 
 @click.argument("device")
@@ -442,8 +450,8 @@ def delete(options: Options, device: str, if_revision: int | None, wait: bool, n
     """Deletes a device's document, and its row in a write-behind table.
 
     If the device still has permission to sync, its next sync creates an empty document, and the device drops
-    its settings. The exit code is 1 if there was no document. The row and the device's settings go even
-    then, but --wait does not wait for that.
+    its settings. The exit code is 1 if there was no document. From feature level 7, the row and the device's
+    settings go even then, but --wait does not wait for that.
     """
     existed = _call_devices(
         options, namespace, lambda devices: devices.delete(device, if_revision=if_revision), writes=True
