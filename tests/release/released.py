@@ -1,24 +1,16 @@
-"""Runs a module with the code of a release: `python -m tests.release.released VERSION MODULE ...`.
-
-The module imports the release's SDK, command line and node under today's names.
-"""
+"""Runs modules and nodes with the code of a release."""
 
 from __future__ import annotations
 
 import os
-import pkgutil
-import runpy
 import subprocess
 import sys
-from importlib import import_module
 from pathlib import Path
 
 import pytest
 from holdfast_chaos.cluster import releases
 
 from tests.repo.sources import ROOT
-
-EXTRACTED = "--extracted"
 
 
 def require(release: str) -> None:
@@ -37,29 +29,5 @@ def environment(release: str) -> dict[str, str]:
 
 def run(release: str, module: str, *arguments: str) -> str:
     """Runs a module in a process that imports the release. Returns its stdout."""
-    command = [sys.executable, "-m", "tests.release.released", EXTRACTED, module, *arguments]
+    command = [sys.executable, "-m", module, *arguments]
     return subprocess.check_output(command, cwd=ROOT, env=os.environ | environment(release), text=True)
-
-
-def _rename_command_line() -> None:
-    """Up to 0.2.0, `holdfast_cli` was `holdfast.cli`. Without this, today's would be imported."""
-    if not Path(import_module("holdfast").__path__[0], "cli", "app.py").exists():
-        return
-    package = sys.modules["holdfast_cli"] = import_module("holdfast.cli")
-    for module in pkgutil.walk_packages(package.__path__, "holdfast.cli."):
-        if not module.name.endswith("__main__"):
-            sys.modules[module.name.replace(".cli", "_cli", 1)] = import_module(module.name)
-
-
-def main() -> None:
-    release, module, *arguments = sys.argv[1:]
-    if release == EXTRACTED:
-        _rename_command_line()
-        sys.argv[1:] = arguments
-        runpy.run_module(module, run_name="__main__")
-    else:
-        sys.stdout.write(run(release, module, *arguments))
-
-
-if __name__ == "__main__":
-    main()
