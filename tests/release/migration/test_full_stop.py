@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shutil
+
 import pytest
 from holdfast._shared.floor import LEVEL_MIN, RELEASE_MIN
 
@@ -14,6 +16,7 @@ from tests.release.migration.unsettled import (
     OVERWRITTEN,
     TAIL,
     UNDECIDED,
+    data_of,
     levels_of,
     on_directories,
 )
@@ -50,6 +53,27 @@ def test_a_majority_migrates_and_a_late_node_follows(case, late, tmp_path):
         start(cluster, late)
         judge.assert_migrated("with all")
         judge.assert_replicas_agree()
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("case", ["0.1.0", "0.6.0"])
+def test_an_empty_node_replaces_one_that_was_lost_before_the_migration(case, tmp_path):
+    """The splits and the merge that waited for node 3 end. The move to it is cancelled."""
+    with on_directories(case, tmp_path) as cluster:
+        judge = Judge(case, cluster)
+        start(cluster, 1, 2)
+        judge.assert_migrated("without one")
+        command(cluster, f"plan cancel {judge.record['plans'].pop('moving')}")
+        command(cluster, "plan resume --all")
+        node, data = cluster.nodes[3], data_of(tmp_path, 3)
+        shutil.rmtree(data)
+        node.flags = ("--join", cluster.address(1), "--data-dir", str(data))
+        node.flags += ("--address", node.address, "--http-address", node.http)
+
+        start(cluster, 3)
+        command(cluster, "node replace 3")
+
+        judge.assert_migrated("replaced")
 
 
 @pytest.mark.parametrize(("case", "survivor"), matrix(CASES, NODES, slow=("0.1.0", 1)))
