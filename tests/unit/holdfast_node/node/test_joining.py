@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from holdfast._shared.floor import CURE, LEVEL_MIN
 from holdfast.errors import Reason, error
 from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.config import Config, from_mapping
@@ -92,6 +93,17 @@ def test_a_new_node_gets_an_id(tmp_path: Path) -> None:
         9,
     )
     assert not (tmp_path / "d").exists(), "nothing is made before it is known who it is"
+
+
+def test_a_cluster_below_the_floor_is_not_asked_for_an_id(tmp_path: Path) -> None:
+    """It would keep a member that never starts, and give up the node at that address."""
+    cluster = Cluster(level=LEVEL_MIN - 1)
+
+    with pytest.raises(JoinRefusedError, match="too old") as refusal:
+        with_cluster(cluster, lambda: settle(config_of(cluster, tmp_path / "d")))
+
+    assert CURE in str(refusal.value)
+    assert cluster.asked == []
 
 
 def test_a_cluster_that_cannot_answer_yet_is_asked_again(tmp_path: Path) -> None:

@@ -50,7 +50,6 @@ async def looking(
         book,
         channels := Forwarder(),
         is_connected=lambda node: node in connected,
-        level=lambda: 1,
         moved=lambda node, address: found.append((node, address)),
     )
     async with cluster.serving(), asyncio.timeout(20):

@@ -34,9 +34,9 @@ AS_IS = Planning(frozenset(), *(0 for _ in Planning()._fields[1:]))
 class World:
     """A controller on the leader of the placement group, and the messages that it sends."""
 
-    def __init__(self, *, joined: bool = True) -> None:
+    def __init__(self, *, joined: bool = True, level: int = FIRST.level) -> None:
         self.clock = Clock()
-        self.replica = PlacementReplica(ENTRY, FIRST, self.clock)
+        self.replica = PlacementReplica(ENTRY, FIRST._replace(level=level), self.clock)
         self.group = Group(self.replica, self.clock)
         self.replica.bind(self.group, self)
         self.replica.turn()

@@ -6,6 +6,7 @@ from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica
 from holdfast.shardmap import Shard as MapEntry
 from holdfast_node.config import from_mapping
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node.initial_cluster import bootstrap
 from holdfast_node.placement.cluster import PLACEMENT_GROUP
 from holdfast_node.placement.commands import Bootstrap
@@ -23,7 +24,7 @@ FIRST = bootstrap(
             "nodes": [{"id": n, "address": f"127.0.0.1:740{n}"} for n in (1, 2, 3)],
         }
     )
-)
+)._replace(level=LEVEL_MAX)
 ENTRY = MapEntry("", KeyRange(b"", b""), PLACEMENT_GROUP, 0, tuple(Replica(n, "") for n in (1, 2, 3)), 0)
 
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast.units import Units
 from holdfast_node.cache.seal import Target
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.placement.cluster import Namespace, PlannerRule
 from holdfast_node.placement.commands import (
     CreateNamespace,
@@ -114,7 +116,7 @@ def test_an_order_without_effect_is_repeated() -> None:
 def test_a_copy_uses_the_configured_rate() -> None:
     """The new node copies from the nodes of the source."""
     world = World()
-    world.do(JoinNode("127.0.0.1:7404", 104))
+    world.do(JoinNode("127.0.0.1:7404", 104, program_level=LEVEL_MAX))
     world.report_everywhere()
     world.plan(Kind.MOVE, (2,), Part(b"", b"", (4, 1, 2)))
     target = Target(3, b"", b"", (4, 1, 2))
@@ -194,6 +196,21 @@ def test_only_the_leader_acts() -> None:
     assert world.phase() is Phase.RETIRE
 
 
+def test_below_the_floor_the_leader_only_raises_the_level() -> None:
+    """It needs no report for that, and proposes the level again after Raft has refused it."""
+    world = World(joined=False, level=LEVEL_MIN - 1)
+    world.group.refusing = Busy("a window", 20)
+    world.controller.start()
+    world.wait(2.0)
+    assert (world.replica.state.level, world.controller.leads, world.sent) == (LEVEL_MIN - 1, False, [])
+
+    world.group.refusing = None
+    world.wait(1.0)
+    world.group.committed()
+
+    assert (world.replica.state.level, world.controller.leads) == (LEVEL_MIN, True)
+
+
 def test_an_exception_in_one_round_does_not_end_the_loop() -> None:
     """The next round is already scheduled."""
     world = World()
@@ -268,7 +285,7 @@ def test_orders_and_the_map_contain_the_units_of_a_hashed_namespace() -> None:
 def test_a_copy_order_contains_the_units() -> None:
     """The node may have no metadata of the namespace yet."""
     world = World()
-    world.do(JoinNode("127.0.0.1:7404", 104))
+    world.do(JoinNode("127.0.0.1:7404", 104, program_level=LEVEL_MAX))
     world.do(CreateNamespace(Namespace("devices", unit_parts=1, hashed=True), (Part(b"", b"", HERE),)))
     for node in HERE:
         world.report(node, ReplicaReport(2), ReplicaReport(3))

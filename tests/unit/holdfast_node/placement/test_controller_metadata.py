@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.placement import node_messages
 from holdfast_node.placement.commands import (
     AddNode,
@@ -44,7 +45,7 @@ def test_metadata_goes_to_nodes_with_an_older_map() -> None:
     assert metadata_sent(world) == []
     for node in HERE:
         world.report(node, epoch=epoch)
-    world.do(JoinNode("127.0.0.1:7404", 104))
+    world.do(JoinNode("127.0.0.1:7404", 104, program_level=LEVEL_MAX))
     world.wait(0.05)
 
     assert metadata_sent(world)[:3] == [(node, epoch + 1) for node in HERE]

@@ -6,7 +6,8 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import grpc
-from holdfast.errors import HoldfastError
+from holdfast._shared.floor import LEVEL_MIN
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 
@@ -15,9 +16,10 @@ from tests.unit.holdfast_node.statuses import abort
 
 
 class Cluster:
-    """A member of a cluster that accepts or refuses nodes. It records their requests."""
+    """A member of a cluster that accepts or refuses nodes. It records the requests that could join."""
 
-    def __init__(self, *problems: HoldfastError, node: int = 4) -> None:
+    def __init__(self, *problems: HoldfastError, node: int = 4, level: int = LEVEL_MIN) -> None:
+        self.level = level
         self.problems = list(problems)
         self.asked: list[pb.JoinClusterRequest] = []
         self.node = node
@@ -25,6 +27,10 @@ class Cluster:
         self.address = f"127.0.0.1:{free_ports(1)[0]}"
 
     async def join(self, request: pb.JoinClusterRequest, context: Any) -> pb.JoinClusterResponse:
+        if request.program_level < self.level:
+            await abort(context, error(Reason.INVALID, "the program is too old", field="program_level"))
+        if not request.incarnation:
+            await abort(context, error(Reason.INVALID, "the node has no incarnation", field="incarnation"))
         self.asked.append(request)
         if self.problems:
             await abort(context, self.problems.pop(0))

@@ -5,11 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from holdfast._shared.floor import LEVEL_MIN
+from holdfast._shared.retry import EARLY
 from holdfast.errors import HoldfastError, Reason
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
-from holdfast_node.cache.encoding.commands import decode_entry, encode_seal, encode_unseal
+from holdfast_node.cache.encoding.commands import RAISE_LEVEL, decode_entry, encode_seal, encode_unseal
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.shard import writes
@@ -40,6 +42,27 @@ def test_the_frames_of_a_turn_share_an_entry() -> None:
 
     assert proposed(replica) == [[1, 1, 1]]
     assert [run.session[0] for run in decode_entry(replica.group.proposed[0][0]).runs] == [0, 1, 2]
+
+
+def test_below_the_floor_a_write_is_refused_as_early() -> None:
+    replica = Replica1(level=LEVEL_MIN - 1)
+
+    refusal = error_of(replica.write(put(b"k")))
+
+    assert (refusal.reason, refusal.field) == (Reason.BUSY, EARLY)
+
+
+def test_the_first_writes_of_a_new_shard_wait_for_the_entry_that_raises_its_level() -> None:
+    replica = Replica1(level=0)
+    replica.shard.want_level(LEVEL_MIN)
+    replica.write(put(b"k"))
+    replica.turn()
+    assert [decode_entry(data).kind for data, *_ in replica.group.proposed] == [RAISE_LEVEL]
+
+    replica.group.committed()
+    replica.turn()
+
+    assert proposed(replica) == [[1]]
 
 
 def with_outstanding_entry(latest_took_s: float) -> Replica1:

@@ -29,7 +29,7 @@ def test_a_wait_ends_after_its_limit():
 
 
 def test_a_program_that_blocks_its_loop_blames_no_node(monkeypatch):
-    """Its calls reach the leader, although every timer was due before the connection was complete."""
+    """It connects to the leader, although every timer was due before the connection was complete."""
     monkeypatch.setattr(link, "CONNECT_S", 0.25)
 
     async def run():
@@ -45,7 +45,10 @@ def test_a_program_that_blocks_its_loop_blames_no_node(monkeypatch):
             busy_until = asyncio.get_running_loop().time() + 0.3  # longer than a connection may take
             while asyncio.get_running_loop().time() < busy_until:
                 pass  # the program's own work
-            await call
+            await call  # the other node may have forwarded it
+            async with waiting_until("the stream is welcomed or given up"):
+                while dialling in streams.values() and not dialling.was_welcomed:  # noqa: ASYNC110 - as above
+                    await asyncio.sleep(0)
             return dialling.was_welcomed
 
     assert asyncio.run(run())
