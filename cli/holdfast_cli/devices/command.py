@@ -450,8 +450,8 @@ def delete(options: Options, device: str, if_revision: int | None, wait: bool, n
     """Deletes a device's document, and its row in a write-behind table.
 
     If the device still has permission to sync, its next sync creates an empty document, and the device drops
-    its settings. The exit code is 1 if there was no document. From feature level 7, the row and the device's
-    settings go even then, but --wait does not wait for that.
+    its settings. The exit code is 1 if there was no document. The row and the device's settings go even
+    then, but --wait does not wait for that.
     """
     existed = _call_devices(
         options, namespace, lambda devices: devices.delete(device, if_revision=if_revision), writes=True
