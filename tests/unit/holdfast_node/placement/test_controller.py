@@ -201,11 +201,10 @@ def test_below_the_floor_the_leader_only_raises_the_level() -> None:
     world = World(joined=False, level=LEVEL_MIN - 1)
     world.group.refusing = Busy("a window", 20)
     world.controller.start()
-    world.wait(2.0)
     assert (world.replica.state.level, world.controller.leads, world.sent) == (LEVEL_MIN - 1, False, [])
 
     world.group.refusing = None
-    world.wait(1.0)
+    world.timers.pop(0)()  # the next regular round
     world.group.committed()
 
     assert (world.replica.state.level, world.controller.leads) == (LEVEL_MIN, True)
