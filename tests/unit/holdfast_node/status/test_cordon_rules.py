@@ -11,7 +11,7 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.status import cordon_rules
 from holdfast_node.status.cordon_rules import Layout, cordon_host
 
-from tests.unit.holdfast_cli.admin.test_hosts import FOREVER_MS, overview
+from tests.unit.five_nodes import FOREVER_MS, overview
 
 
 class FixedCluster:
