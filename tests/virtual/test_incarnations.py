@@ -85,6 +85,8 @@ async def test_a_new_cluster_starts_at_the_highest_level_with_a_majority(cluster
     await cluster.logs(1, "node.ready")
     with pytest.raises(holdfast.HoldfastError, match="waits for a majority of its first nodes"):
         await (await cluster.client(endpoints=cluster.nodes[1].address, timeout_s=5)).get("k")
+    with pytest.raises(holdfast.HoldfastError, match="waits for a majority of its first nodes"):
+        await (await cluster.client(timeout_s=5)).get("k")  # the other endpoints refuse the connection
 
     cluster.nodes[2].start(init=True)
     await until(cluster.nodes[1].is_ready, "a majority")

@@ -45,13 +45,17 @@ class ConnectionFailures:
         self._rejections: dict[str, HoldfastError] = {}  # by address
         self._denials: dict[str, HoldfastError] = {}  # errors from proxies, by address
         self._causes: dict[str, str] = {}  # by address: why TLS prevents a connection
+        self._refusals: dict[str, str] = {}  # by address: why a node that answers does not serve
         self._diagnose_at: dict[str, float] = {}
         self._changed = asyncio.Event()
         self._is_closed = False
 
     def __str__(self) -> str:
-        """Describes a TLS failure if there is one, and otherwise the latest failure."""
-        return next((f"{address}: {why}" for address, why in self._causes.items()), self.latest)
+        """Describes the most telling failure: one of TLS, or a node's own refusal, or else the latest."""
+        known = self._causes
+        if not known and not self.first_connection.is_set():
+            known = self._refusals
+        return next((f"{address}: {why}" for address, why in known.items()), self.latest)
 
     def connected(self, address: str) -> None:
         """Records that the node at the address has answered."""
@@ -78,6 +82,12 @@ class ConnectionFailures:
         if now >= self._diagnose_at.get(address, now):
             self._diagnose_at[address] = now + DIAGNOSE_EVERY_S
             self._spawn(self._diagnose(address))
+
+    def record_refusal(self, address: str, why: str) -> None:
+        """Remembers why the node itself has refused the latest attempt to connect, or "" if it has not."""
+        self._refusals.pop(address, None)
+        if why:
+            self._refusals[address] = why
 
     def record_denial(self, address: str, denial: HoldfastError | None) -> None:
         """Remembers whether a proxy has denied the latest attempt to connect."""

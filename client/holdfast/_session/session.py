@@ -798,6 +798,7 @@ class Session:
             if not self._identity.trusts_rejection(stream.address):
                 stream.rejection = None
             self._failures.record_denial(stream.address, stream.proxy_denial)
+            self._failures.record_refusal(stream.address, why if stream.was_refused else "")
             self._failures.not_connected(stream.address, why, stream.rejection)
         else:
             self._identity.record_loss(self._loop.time())

@@ -65,6 +65,7 @@ class Link(ABC):
         self.welcome_s = WELCOME_S
         self.missed_welcome = False  # the connection was accepted, but no welcome came in time
         self.was_welcomed = False
+        self.was_refused = False  # the node itself ended the stream with an error
         self.is_retired = False
         self.rejection: HoldfastError | None = None  # set if the credentials or the cluster are rejected
         self.proxy_denial: HoldfastError | None = None  # set if a proxy at this address denies access
@@ -158,6 +159,7 @@ class Link(ABC):
         except Exception as exc:  # noqa: BLE001 - after any failure the operations go to other nodes
             self._why = self._why or describe(exc)
             refusal = exc.node_error if isinstance(exc, TransportError) else None
+            self.was_refused = refusal is not None
             if refusal is not None and refusal.reason is Reason.UNAUTHENTICATED:
                 self.rejection = refusal
             if isinstance(exc, TransportError) and not self.was_welcomed:
