@@ -14,6 +14,7 @@ from holdfast._shared.floor import CURE, LEVEL_MIN, RELEASE_MIN
 from holdfast.v1.placement_pb2 import ListNodesRequest
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 
+from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.secured_cluster import command
 from tests.release import released
@@ -31,6 +32,7 @@ def test_a_release_that_is_not_finalized_is_refused_until_the_command_finalizes_
         _assert_refused(cluster, LEVEL_MIN - 1)
 
         assert command(cluster, "cluster upgrade")["brings"]
+        assert "too old for a rolling upgrade" in Holdfast(cluster.endpoints)("cluster", "upgrade").err
         assert command(cluster, "cluster upgrade --finalize")["active_level"] == LEVEL_MIN
 
         eventually(partial(_is_accepted, cluster), "the node has learned of the finalization")

@@ -48,6 +48,7 @@ MAY_NAME_THE_FLOOR = (
     f"{NODE}/process/server.py",
     f"{NODE}/recovery/coordinator.py",
     f"{NODE}/recovery/new_cluster.py",
+    f"{NODE}/recovery/service.py",
     f"{NODE}/requests/context.py",
     f"{NODE}/shard/leader_tasks.py",
     f"{NODE}/shard/writes.py",

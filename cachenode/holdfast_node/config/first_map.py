@@ -43,9 +43,8 @@ def placement_nodes(config: Config) -> tuple[int, ...]:
 def addresses_to_spread_over(config: Config) -> tuple[str, ...]:
     """Returns a new cluster's addresses in id order, if the first map must take hosts into account.
 
-    The result is empty if placing replicas in id order gives no host a majority, or if the cluster must admit
-    earlier releases, which know only that order. The data directory stores the result, because a node may
-    change its address later.
+    The result is empty if placing replicas in id order gives no host a majority. The data directory stores
+    the result, because a node may change its address later.
     """
     addresses = dict(sorted((entry.id, entry.address) for entry in config.nodes))
     hosts = HostRule(addresses, addresses)

@@ -129,7 +129,7 @@ def _waits_for_cluster(condition: NodeCondition) -> Iterator[str]:
     if condition.doubts_permissions:
         yield "calls wait until the placement leader has confirmed this node's permissions"
     if condition.is_migrating:
-        yield "the data is being migrated, which needs a majority of the placement group"
+        yield "the migration of the data needs a majority of the placement group on this version"
     if not condition.replicas and not condition.in_cluster:
         yield "the node has no shards, and its cluster has not contacted it yet"
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast._shared.protocol.shard_messages import replica_message, shard_message
 from holdfast.errors import Reason, error
 from holdfast.shardmap import Replica
@@ -15,7 +16,7 @@ from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
 from holdfast_node.recovery.coordinator import Coordinator, Surveyed
-from holdfast_node.recovery.new_cluster import newest_permissions
+from holdfast_node.recovery.new_cluster import active_level, newest_permissions
 from holdfast_node.recovery.survivor import Survivor
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.methods import Handler, Method, methods_of
@@ -88,6 +89,7 @@ def _plan_message(surveyed: Surveyed) -> pb.RecoveryPlan:
     plan.shards_kept, plan.placement_lost = len(outcome.kept), outcome.is_placement_lost
     if permissions is not None:
         plan.access_version, plan.access_enabled = permissions.version, permissions.enabled
+    plan.finalizes_upgrade = active_level(outcome) < LEVEL_MIN
     plan.unfinished = bool(outcome.unfinished)
     for entry, source, has_majority in outcome.rebuilt:
         shard = entry._replace(group=0, epoch=0, replicas=(), leader=0)

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import click
-from holdfast._shared.floor import LEVEL_MIN
+from holdfast._shared.floor import CURE, LEVEL_MIN
 
 from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import Options, cluster_options, note
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import Fields, count_text, json_fields, print_rows
+from holdfast_cli.output import Fields, count_text, json_fields, print_rows, warn
 
 if TYPE_CHECKING:
     from holdfast.v1.placement_pb2 import Upgrade
@@ -51,6 +51,8 @@ def cluster_upgrade(options: Options, finalize: bool) -> None:
     print_rows(options, fields["nodes"], _COLUMNS, document=fields)
     if not options.is_json:
         _print_level(fields)
+    if fields["active_level"] < LEVEL_MIN:
+        warn(options, f"the cluster is too old for a rolling upgrade to this release: {CURE}")
 
 
 def _upgrade_fields(upgrade: Upgrade, *, changed: bool) -> Fields:

@@ -83,7 +83,7 @@ async def _record(admin: Connection, request: pb.RecordBackupRequest) -> None:
         )
         answers = await asyncio.gather(*calls, return_exceptions=True)
     if all(isinstance(answer, BaseException) for answer in answers):
-        note("warning: no node has recorded this backup in its metrics: they are down, or too old for it")
+        note("warning: no node has recorded this backup in its metrics, because none has answered")
 
 
 def _unstored(catalog: pb.Catalog) -> list[str]:
@@ -129,7 +129,7 @@ class _Imaging:
         self._load_percent = load_percent
         self._show = show
         self._images: list[Image] = []
-        self._memory_bytes: dict[Image, int] = {}  # lacks the images from nodes that are too old to give it
+        self._memory_bytes: dict[Image, int] = {}  # lacks the empty images, which no node has sent
         self._missing: list[Shard] = []
         self._unread: Shard | None = None  # the shard that the latest step tried to read
         self._known = first
@@ -226,8 +226,7 @@ class _Imaging:
         if head is None or keys != head.keys:
             raise error(Reason.STOPPED, f"the node at {address} has not sent all of shard {shard.group}")
         image = _described(shard, head, writer)
-        if head.HasField("memory_bytes"):
-            self._memory_bytes[image] = head.memory_bytes
+        self._memory_bytes[image] = head.memory_bytes
         if head.stale:
             self.image_warnings[image] = (
                 f"{_named(shard)} may be STALE: node {replica.node} had no majority for it"

@@ -157,11 +157,11 @@ class HandshakeRules:
     def _too_old(self, hello: Hello) -> str:
         own, level = self.hello, self._known.active_level
         peer = f"node {hello.node} runs version {hello.version!r}"
-        remedy = f"install version {own.version} on it"
+        remedy = f"install version {own.version} on node {hello.node}"
         if not self._known.cluster_incarnation:  # its level is only a guess, which a query must not learn
             return f"{peer}, and node {own.node} is new and starts a cluster that needs a later one: {remedy}"
         if level < self._known.program_level_min:
-            return f"{peer}, and node {own.node} is migrating its data: {remedy}"
+            return f"{peer}, and node {own.node} is migrating its data: if that lasts, {remedy}"
         return f"{peer}, which {UNKNOWN_LEVEL} {level}: {remedy}"
 
     def proof_of_other_cluster(self, hello: Hello) -> str:

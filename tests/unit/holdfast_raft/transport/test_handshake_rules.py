@@ -130,7 +130,7 @@ def test_which_peers_belong_to_another_cluster_of_this_name(met, hello, is_other
         (8, 8, 8, None),
         (8, 8, 7, "does not know the cluster's feature level 8: install version"),
         (7, 9, 9, None),
-        (7, 9, 8, "node 2 is migrating its data: install version"),
+        (7, 9, 8, "node 2 is migrating its data: if that lasts, install version"),
     ],
 )
 def test_a_peer_must_know_the_level_that_this_node_asks_for(active, needed, program, says):
