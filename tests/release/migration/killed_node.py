@@ -40,7 +40,7 @@ class Step(NamedTuple):
 
 
 STEPS = {
-    "peers-asked": Step(migration, "check_peers"),
+    "peers-asked": Step(migration.PeerQuery, "check_start"),
     "access-saved": Step(DataDirectory, "save_access"),
     "format-stored": Step(DataDirectory, "_update", lambda self, *_: self.stored_level == LEVEL_MIN),
     "replaying": Step(State, "apply", lambda self, *_: self.key_count > 0),

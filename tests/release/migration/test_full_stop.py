@@ -55,6 +55,39 @@ def test_a_majority_migrates_and_a_late_node_follows(case, late, tmp_path):
         judge.assert_replicas_agree()
 
 
+@pytest.mark.slow
+def test_a_late_node_that_starts_alone_joins_peers_that_were_rolled_back(tmp_path):
+    """It admits them only once it has learned that they are at the floor, and they were silent at first."""
+    with on_directories("0.6.0", tmp_path) as cluster:
+        judge = Judge("0.6.0", cluster)
+        start(cluster, 1, 2)
+        judge.await_floor()
+        cluster.close()
+        launch(cluster, 3)
+        eventually(lambda: levels_of(tmp_path, 3)[0] == LEVEL_MIN, "the node has begun to migrate")
+
+        start(cluster, 1, 2, release=RELEASE_MIN)
+
+        judge.assert_migrated("with all")
+
+
+@pytest.mark.slow
+def test_a_survivor_below_the_floor_is_backed_up_and_recovers_with_no_old_node(tmp_path):
+    with on_directories("0.6.0", tmp_path) as cluster:
+        asking = f"--endpoints {cluster.address(1)}"
+        launch(cluster, 1)
+        eventually(lambda: command(cluster, f"recover plan {asking}", None).get("plan"), "there is a plan")
+
+        assert command(cluster, f"recover plan {asking}")["finalizes_upgrade"]
+        assert command(cluster, f"backup create {tmp_path}/salvaged --salvage {asking}")["keys"]
+
+        launch(cluster, 2, release="0.6.0")
+        eventually(
+            lambda: "node 2 runs an older version" in str(command(cluster, f"recover plan {asking}", None)),
+            "the old node is refused as a survivor",
+        )
+
+
 @pytest.mark.extended
 @pytest.mark.parametrize("case", ["0.1.0", "0.6.0"])
 def test_an_empty_node_replaces_one_that_was_lost_before_the_migration(case, tmp_path):
