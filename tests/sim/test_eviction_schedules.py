@@ -12,9 +12,9 @@ pytestmark = [pytest.mark.extended, pytest.mark.timeout(600)]
 
 @pytest.fixture(scope="module")
 def total() -> Result:
-    """The totals of two seeds that start with each policy."""
+    """The totals of three seeds that start with each policy."""
     result = Result()
-    for seed in range(2 * len(NAMES)):
+    for seed in range(3 * len(NAMES)):
         run_seed(seed, "eviction", None, result)
     return result
 
