@@ -101,7 +101,7 @@ _BY_SCHEDULE = (
         "An abort leaves the change with the devices that have not fetched it.",
         _DESIGN,
         "A device of the canary is offline until after the abort.",
-        (Edit(_JOB, "{**_WITHDRAW, **self", "{**self"),),
+        (Edit(_JOB, "{**_WITHDRAW, **self._suspects", "{**self._suspects"),),
     ),
     Bug(
         "rollout-pending-answers",

@@ -213,7 +213,9 @@ def outcome(world: World, troubles: dict[str, str]) -> list[object]:
                 world.nodes[node] = LOST if trouble == "lost" else NodeLoad(disk_full=True)
     world.run()
     created = new_namespace(world.state, world.loads, world.now_ms, Namespace("new"))
-    groups = [row.replicas for row in (world.state.placement, *world.state.shards.values())]
+    placement = world.state.placement.replicas  # it grows with the nodes, so it cannot be compared
+    assert 2 * max(shares(world, placement).values()) < len(placement)
+    groups = [row.replicas for row in world.state.shards.values()]
     groups += [()] if isinstance(created, Refusal) else [part.replicas for part in created.shards]
     return [sorted(shares(world, replicas).items()) for replicas in groups]
 

@@ -68,10 +68,12 @@ def check_wishes(world: World, proposals: Any) -> None:
     for proposal in plans:
         row = state.find_group(proposal.shape.sources[0])
         assert row is not None
-        size = 0 if row.is_placement else world.shards[row.group].bytes
-        for node in set(proposal.shape.targets[0].replicas) - set(row.replicas):
-            coming.setdefault(node, []).append(size)
-        if proposal.shape.kind is Kind.MOVE and proposal.policy is PlannerRule.BALANCE:
+        if not row.is_placement:  # that group has no bytes to copy
+            for node in set(proposal.shape.targets[0].replicas) - set(row.replicas):
+                coming.setdefault(node, []).append(world.shards[row.group].bytes)
+        grows = len(proposal.shape.targets[0].replicas) > len(row.replicas)
+        assert row.is_placement or not grows
+        if proposal.shape.kind is Kind.MOVE and proposal.policy is PlannerRule.BALANCE and not grows:
             crowding = Topology(state.nodes, Loads()).crowding
             assert crowding(proposal.shape.targets[0].replicas) <= crowding(row.replicas)
     for sizes in coming.values():
@@ -100,7 +102,7 @@ def test_the_planner_ends_with_an_even_cluster(world):
     for row in (world.state.placement, *world.state.shards.values()):
         assert set(row.replicas) <= able
         zones = [world.state.nodes[n].zone for n in row.replicas]
-        assert not any(zones) or len(set(zones)) == 3
+        assert not any(zones) or len(set(zones)) >= 3
     assert max(abs(share.skew) for share in byte_shares(outlook)) <= 0.1
     leads = Counter(load.leader for load in world.shards.values())
     weights = sum(world.state.nodes[n].weight for n in able)

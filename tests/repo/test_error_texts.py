@@ -20,7 +20,7 @@ _SEARCHES = {"startswith", "endswith", "find", "search", "match", "fullmatch"}
 # Where only the text tells, or where the search decides nothing.
 EXCEPTIONS = {
     "holdfast_node.cache.sessions": "released nodes give one reason and no field for two refusals",
-    "holdfast_raft.transport.handshake_rules": "earlier releases name another cluster only in words",
+    "holdfast_raft.transport.level_query": "earlier releases name their level only in words",
     "holdfast_worker.mqtt.actions": "released nodes give one reason and field for any wrong section",
     "holdfast_worker.write_behind.database.sqlite": "SQLite has one code for many errors",
     "holdfast_cli.files.json_rows": "json has one type for all errors",

@@ -80,6 +80,7 @@ def test_replicas_evict_the_same_keys_without_knowing_the_policy(name):
         store(replica, named(b"k", 10, step * 10))
         assert replica.shard.state.key_count == min(100, step * 10 + 10)
     follower = State()
+    follower.apply(commands.encode_level(0, replica.shard.state.level))  # as the leader began
     for entry in replica.group.log:
         follower.apply(entry)
 
