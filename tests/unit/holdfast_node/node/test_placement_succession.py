@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from holdfast_node.cache.seal import Seal
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node.placement_succession import Succession
 from holdfast_node.placement.commands import Advance, JoinNode, StartPlan
 from holdfast_node.placement.node_messages import CopyOrder, NodeMessage
@@ -17,7 +18,7 @@ def test_new_nodes_are_ordered_to_copy_while_the_sealed_replica_exists() -> None
     """Nodes that had the old group need no copy. The orders end when the replica is removed."""
     replica, group = led()
     target = Part(b"", b"", (1, 4))
-    replica.propose(JoinNode("127.0.0.1:7404", 4), lambda _: None)
+    replica.propose(JoinNode("127.0.0.1:7404", 4, program_level=LEVEL_MAX), lambda _: None)
     group.committed()
     shape = Shape(Kind.MOVE, (1,), (target,), replica.state.epoch)
     replica.propose(StartPlan(shape, "", 1), lambda _: None)
