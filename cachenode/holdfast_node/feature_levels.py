@@ -22,6 +22,9 @@ FEATURES: Final = {
 
 LEVEL_MAX: Final = max(FEATURES)
 
+SAFE_DEFAULTS_LEVEL: Final = 9
+"""The level of the rules that keep a call with its defaults from losing or leaking anything."""
+
 # The levels up to the floor at which a rule of `apply` or a stored form began. Old logs need them for good.
 ACCESS_LEVEL: Final = 2
 EVICTION_LEVEL: Final = 4
