@@ -41,7 +41,8 @@ class Side:
         self._cluster = stack.enter_context(bench.ours(nodes=nodes, environment=environment))
         self._broker = stack.enter_context(Mosquitto(home / "broker"))
         environment |= {"HOLDFAST_ENDPOINTS": self._cluster.endpoints}
-        worker = WorkerProcess(1, home, {"default": {"broker": self._broker.url}}, environment)
+        destinations = {"default": {"broker": self._broker.url, "namespaces": ["fleet"]}}
+        worker = WorkerProcess(1, home, destinations, environment)
         worker.start()
         stack.callback(worker.kill)
         asyncio.run(worker.ready())

@@ -38,6 +38,7 @@ def region(home, urls, program=("-c", EAGER_WORKER)):
     permitted = "".join(
         f"follow.{name} = {json.dumps([name, ODD_TABLE, 'hidden.lamps'])}\n" for name in NAMES
     )
+    permitted += 'namespaces = ["*"]\n'
     config = home / "worker.toml"
     config.write_text(
         "".join(f'[destinations.{name}]\nurl = "{url}"\n{permitted}' for name, url in urls.items())

@@ -182,6 +182,7 @@ def test_the_figures_equal_a_counted_load(site):
 def test_calls_of_devices_and_items_of_jobs_count_once(site):
     """With a worker that stores the devices in a database, and mirrors a namespace."""
     options = ["--endpoints", site.blue.endpoints, "--http", site.worker, "--database", "sqlite:///rows.db"]
+    options += ["-n", "*"]
     (site.home / "rows.db").touch()
     site.spawn(
         sys.executable, "-c", EAGER_WORKER, "worker", *options, "--cluster", f"green={site.green.endpoints}"

@@ -77,7 +77,8 @@ class Region:
         settings = {"endpoints": other.cluster.endpoints, "token": other.token}
         settings |= {"tls_ca": tls.ca, "tls_cert": tls.cert, "tls_key": tls.key}
         file.write_text(
-            f"[destinations.{other.name}]\n" + "".join(f'{k} = "{v}"\n' for k, v in settings.items())
+            f'[destinations.{other.name}]\nnamespaces = ["*"]\n'
+            + "".join(f'{k} = "{v}"\n' for k, v in settings.items())
         )
         program = Holdfast(self.cluster.endpoints)
         program.environment |= variables(self.cluster.tls._asdict()) | {"HOLDFAST_TOKEN": self.token}

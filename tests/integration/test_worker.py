@@ -7,6 +7,7 @@ import json
 import os
 import signal
 import sys
+import urllib.error
 import urllib.request
 from contextlib import contextmanager, suppress
 
@@ -240,6 +241,33 @@ def test_a_job_that_does_not_fit_a_worker_is_left_alone_with_the_reason(cluster,
     reaches(cluster, "early", "running")
     for name in reasons:
         cluster.run(f"job delete {name}")
+
+
+def test_a_worker_is_not_ready_while_a_job_lacks_only_the_list_of_namespaces(cluster, running):
+    """That is how 0.7.0 leaves a shared destination. The job continues once the list is there."""
+
+    def is_ready():
+        try:
+            return urllib.request.urlopen(f"http://{running.http}/readyz", timeout=30).status == 200
+        except urllib.error.HTTPError as refusal:
+            refusal.close()
+            return False
+
+    config = cluster.home / "worker.toml"
+    create(cluster, "shared")
+    reaches(cluster, "shared", "running")  # its user administers nothing else
+    cluster.run("role grant owner admin -n other")
+    eventually(lambda: not is_ready(), "the worker is not ready")
+    assert "add default to its `namespaces`" in reaches(cluster, "shared", "waiting")["problem"]
+    assert """names no namespaces, so the jobs of ["default"] do not run""" in running.log()
+
+    config.write_text(CONFIG.replace("password_env", 'namespaces = ["default"]\npassword_env'))
+    reaches(cluster, "shared", "running")
+    assert is_ready()
+    cluster.run("job delete shared")
+    cluster.run("role revoke owner admin -n other")
+    cluster.settle()
+    config.write_text(CONFIG)
 
 
 def test_delete_asks_before_it_discards_changes(cluster, keys):

@@ -66,7 +66,7 @@ def started(home, path):
     with closing(ProcessCluster(home, nodes=1)) as cluster:
         cluster.start(init=True)
         made = Site(cluster, path)
-        words = ["worker", "--endpoints", cluster.endpoints, "--database", made.url]
+        words = ["worker", "--endpoints", cluster.endpoints, "--database", made.url, "-n", "*"]
         with warm.Popen([sys.executable, "-c", EAGER_WORKER, *words], imports=warm.WORKER) as worker:
             try:
                 yield made

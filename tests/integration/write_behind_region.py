@@ -34,7 +34,7 @@ class Region:
 
     def start_worker(self, other, faults=""):
         """faults: a program that runs in its process first."""
-        words = ["worker", "--endpoints", self.cluster.endpoints, "--http", "127.0.0.1:0"]
+        words = ["worker", "--endpoints", self.cluster.endpoints, "--http", "127.0.0.1:0", "-n", "*"]
         words += [
             "--database",
             f"db={self.url or f'sqlite:///{self.home}/rows.db'}",

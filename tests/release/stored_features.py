@@ -61,9 +61,11 @@ def at_source(source: ProcessCluster, line: str) -> Any:
 @contextmanager
 def working(cluster: ProcessCluster, source: ProcessCluster, broker: str, **options: Any) -> Iterator[None]:
     """Runs a worker with the destinations of the stored jobs. broker: a URL, or empty."""
-    destinations = f'[destinations.default]\nurl = "sqlite:///{DATABASE}"\n'
-    destinations += f'[destinations.source]\nendpoints = "{source.endpoints}"\n'
-    destinations += f'[destinations.broker]\nbroker = "{broker}"\n' if broker else ""
+    names = [f"{when}-{use}" for when in TIMES for use in ("mirror", "promoted", "trials", "uncached")]
+    permitted = f"namespaces = {json.dumps([ORDERS, METERS, *names])}\n"
+    destinations = f'[destinations.default]\nurl = "sqlite:///{DATABASE}"\n{permitted}'
+    destinations += f'[destinations.source]\nendpoints = "{source.endpoints}"\n{permitted}'
+    destinations += f'[destinations.broker]\nbroker = "{broker}"\n{permitted}' if broker else ""
     with worker(cluster.endpoints, cluster.home, destinations, **options):
         yield
 

@@ -25,7 +25,8 @@ WITHIN_S: Final = 60
 
 def destinations(database: Path, name: str) -> str:
     """Returns the configuration of the worker for a run."""
-    return f'[destinations.default]\nurl = "sqlite:///{database}"\nfollow.{name}-rows = ["lamps"]\n'
+    permitted = f'namespaces = ["{name}", "{name}-rows"]\nfollow.{name}-rows = ["lamps"]\n'
+    return f'[destinations.default]\nurl = "sqlite:///{database}"\n{permitted}'
 
 
 class Run:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import re
 import tomllib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote, unquote, urlsplit
@@ -16,13 +16,14 @@ from urllib.parse import quote, unquote, urlsplit
 import msgspec
 from holdfast import HoldfastError, Tls
 from holdfast._redaction import HIDDEN, redact
-from holdfast._shared.jobs.records import DEFAULT_DESTINATION
+from holdfast._shared.jobs.records import DEFAULT_DESTINATION, Offer
 from holdfast._shared.network.endpoints import demands_tls, find_credentials, find_token, parse_endpoints
 from holdfast._shared.text_files import read_text
 from holdfast.keys import NAMESPACE
 
 from holdfast_worker.destinations import Broker, Cluster, Database, Destination
 
+ALL_NAMESPACES: Final = "*"
 SHORT_SECRET: Final = 8
 """Secrets shorter than this are hidden only as whole words, to keep messages readable."""
 _NAMED: Final = re.compile(r"([^:/=]*)=(.*)", re.DOTALL)
@@ -42,7 +43,7 @@ class Binding(NamedTuple):
     """A destination, and who may use it.
 
     Attributes:
-        namespaces: The namespaces whose jobs may use it, or None if all may.
+        namespaces: The namespaces whose jobs may use it, or None if the configuration does not say.
         follow: The tables that each namespace may follow.
     """
 
@@ -50,14 +51,29 @@ class Binding(NamedTuple):
     namespaces: tuple[str, ...] | None = None
     follow: dict[str, tuple[str, ...]] = {}  # noqa: RUF012 - it is never changed
 
+    def offer(self, own_namespace: str | None) -> Offer:
+        """Returns what the worker announces of the destination.
 
-def flag_table(key: str, given: str) -> tuple[str, dict[str, Any]]:
+        One that names no namespaces serves the worker's own, if it has one, and the tables in `follow`.
+        """
+        offer = Offer(type=self.destination.type, follow=self.follow)
+        if self.namespaces is None:
+            own = (own_namespace,) if own_namespace else ()
+            followers = tuple(name for name in self.follow if name != own_namespace)
+            return msgspec.structs.replace(offer, namespaces=own + followers, only_follow=followers)
+        if ALL_NAMESPACES in self.namespaces:
+            return offer
+        return msgspec.structs.replace(offer, namespaces=self.namespaces)
+
+
+def flag_table(key: str, given: str, namespaces: Sequence[str] = ()) -> tuple[str, dict[str, Any]]:
     """Expands a flag's value [NAME=]ADDRESS to a destination's name and settings.
 
     `key` is the setting that holds the address, as listed in GIVEN_AS.
     """
     named = _NAMED.fullmatch(given)
-    return (named[1], {key: named[2]}) if named else (DEFAULT_DESTINATION, {key: given})
+    name, address = named.groups() if named else (DEFAULT_DESTINATION, given)
+    return name, {key: address, "namespaces": list(namespaces) or None}
 
 
 def _tables_to_follow(settings: dict[str, Any]) -> dict[str, tuple[str, ...]]:
@@ -126,12 +142,10 @@ class Config:
         settings = dict(table)
         namespaces = settings.pop("namespaces", None)
         is_list = isinstance(namespaces, list) and all(
-            isinstance(n, str) and NAMESPACE.match(n) for n in namespaces
+            isinstance(n, str) and (n == ALL_NAMESPACES or NAMESPACE.match(n)) for n in namespaces
         )
         if namespaces is not None and not is_list:
-            raise ConfigError(
-                'namespaces must be a list of names, such as ["shop"]; leave it out to permit all'
-            )
+            raise ConfigError('namespaces must be a list of names, such as ["shop"], or ["*"] for all')
         follow = {} if "broker" in settings or "endpoints" in settings else _tables_to_follow(settings)
         read: Callable[[dict[str, str], Path], Destination]
         if "broker" in settings:

@@ -63,7 +63,7 @@ class _Stats:
     def collect(self) -> Iterator[Metric]:
         worker = self._worker
         yield GaugeMetricFamily(
-            "holdfast_worker_ready", "1 while the worker can take jobs.", not worker.problem
+            "holdfast_worker_ready", "1 while the worker can take jobs.", not worker.why_not_ready
         )
         yield GaugeMetricFamily(
             "holdfast_worker_config_valid",
@@ -111,7 +111,7 @@ async def serve(worker: WorkerProcess, host: str, port: int, stack: AsyncExitSta
             return Page(200, METRICS_TYPE, generate_latest(registry))
         if request.path not in {"/healthz", "/readyz"}:
             return text(404, "a worker serves /healthz, /readyz and /metrics")
-        problems = [worker.problem] if worker.problem and request.path == "/readyz" else []
+        problems = [worker.why_not_ready] if worker.why_not_ready and request.path == "/readyz" else []
         return Page(503 if problems else 200, "application/json", json.dumps({"problems": problems}).encode())
 
     pages = PageServer(page_of, CONNECTIONS_MAX, IDLE_S)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import logging
 import os
 import secrets
@@ -23,8 +24,8 @@ from holdfast._admin.jobs import Jobs
 from holdfast._shared.job_keys import WORKERS
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.kinds import KINDS
-from holdfast._shared.jobs.matching import obstacle
-from holdfast._shared.jobs.records import Job, Offer, Worker
+from holdfast._shared.jobs.matching import obstacle, permits
+from holdfast._shared.jobs.records import Job, Worker
 
 from holdfast_worker.backoff import Backoff
 from holdfast_worker.config import Config, ConfigError
@@ -73,6 +74,7 @@ class WorkerProcess:
         self.name = f"{socket.gethostname()}:{os.getpid()}"
         self.holders: dict[str, Holder] = {}
         self.problem, self.config_error = "it is starting", ""
+        self._stranded = ""
         self._config, self._connect = config, connect
         self._key = WORKERS + secrets.token_hex(8)
         self._me = Worker(name=self.name, version=holdfast.__version__, ttl_ms=REMEMBERED_MS)
@@ -82,6 +84,14 @@ class WorkerProcess:
         self._look_again = asyncio.Event()
         self._backoff = Backoff()
         self._shared: WeakValueDictionary[Hashable, Any] = WeakValueDictionary()
+
+    @property
+    def why_not_ready(self) -> str:
+        """Its `problem`, or else which jobs it cannot continue because a destination names no namespaces.
+
+        In the second case it runs all other jobs. Not being ready halts a rolling upgrade of the workers.
+        """
+        return self.problem or self._stranded
 
     async def run(self) -> None:
         """Runs jobs until it is cancelled, and then releases them.
@@ -131,15 +141,13 @@ class WorkerProcess:
 
     async def _announce(self, jobs: Jobs) -> None:
         self._reload()
+        bindings = self._config.bindings
+        needs_own = any(binding.namespaces is None for binding in bindings.values())
+        own = await jobs.own_namespace() if needs_own else None
         self._me = msgspec.structs.replace(
             self._me,
             kinds={name: kind.format for name, kind in KINDS.items()},
-            destinations={
-                name: Offer(
-                    type=binding.destination.type, namespaces=binding.namespaces, follow=binding.follow
-                )
-                for name, binding in self._config.bindings.items()
-            },
+            destinations={name: binding.offer(own) for name, binding in bindings.items()},
             namespaces=await jobs.namespaces(),
             uptime_ms=int(1000 * (time.monotonic() - self._started_at)),
         )
@@ -148,6 +156,7 @@ class WorkerProcess:
             return
         if self.problem:
             await jobs.create_namespace()
+            self._check_named(await jobs.entries_of(self._me.namespaces))  # before it first seems ready
         try:
             await jobs.client.put(self._key, msgspec.json.encode(self._me), ttl_ms=REMEMBERED_MS)
             self._set_problem("")
@@ -193,6 +202,26 @@ class WorkerProcess:
             if self._left_alone.get(path) != why:
                 log.warning("job.left_alone job=%r why=%r", path, f"this worker {why}")
         self._left_alone = left_alone
+        self._check_named(entries)
+
+    def _check_named(self, entries: list[Entry]) -> None:
+        """Reports the jobs that have run before, and that lack only a list of namespaces to run here."""
+        stranded: dict[str, set[str]] = {}
+        for entry in entries:
+            job = entry.job
+            binding = self._config.bindings.get(job.destination)
+            if binding is None or binding.namespaces is not None or not entry.status or entry.phase == "done":
+                continue
+            if (offer := self._me.destinations.get(job.destination)) and not permits(offer, job):
+                stranded.setdefault(job.destination, set()).add(job.namespace)
+        text = "; ".join(
+            f"destination {name!r} names no namespaces, so the jobs of {json.dumps(sorted(users))} do not run"
+            " here: list all that may use it in its `namespaces`, or with -n"
+            for name, users in sorted(stranded.items())
+        )
+        if text and text != self._stranded:
+            log.warning("worker.not_ready problem=%r", text)
+        self._stranded = text
 
     def _destination(self, job: Job) -> Destination | None:
         binding = self._config.bindings.get(job.destination)

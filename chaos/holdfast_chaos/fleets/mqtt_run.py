@@ -25,7 +25,16 @@ from holdfast_cli.tools.fleet.firmware import Firmware
 
 from holdfast_chaos.cluster.node_process import START_WITHIN_S, NodeEndedError
 from holdfast_chaos.fleets.mqtt_judge import FAULTS, QUIET, UPGRADE, AppliedValue, Change, Observed
-from holdfast_chaos.fleets.stage import Programs, Stage, for_each, patiently, restart, staged, until
+from holdfast_chaos.fleets.stage import (
+    NAMESPACE,
+    Programs,
+    Stage,
+    for_each,
+    patiently,
+    restart,
+    staged,
+    until,
+)
 from holdfast_chaos.nemesis.fault_context import FaultContext
 from holdfast_chaos.nemesis.maintenance.upgrades import finalize
 from holdfast_chaos.workloads.tasks import now_ms
@@ -51,7 +60,7 @@ async def run(options: Options, programs: Programs, folder: Path, say: Callable[
     """Performs an MQTT run, writes its logs to `folder`, and returns the observations."""
     seen = Observed(faults=(*UPGRADE, *FAULTS) if options.release else FAULTS)
     with Mosquitto(folder / "broker") as broker:
-        destinations = {"default": {"broker": broker.url}}
+        destinations = {"default": {"broker": broker.url, "namespaces": [NAMESPACE]}}
         async with staged(
             folder, programs, seen.failures, workers=1, destinations=destinations, release=options.release
         ) as stage:

@@ -18,7 +18,16 @@ from typing import Final, NamedTuple
 from holdfast import InvalidError
 from holdfast_cli.tools.dev.mosquitto import HOST, OPEN, Mosquitto
 
-from holdfast_chaos.fleets.stage import Programs, Stage, for_each, patiently, restart, staged, until
+from holdfast_chaos.fleets.stage import (
+    NAMESPACE,
+    Programs,
+    Stage,
+    for_each,
+    patiently,
+    restart,
+    staged,
+    until,
+)
 from holdfast_chaos.fleets.zoo_backend import Backend
 from holdfast_chaos.fleets.zoo_firmware import SimulatedDevice
 from holdfast_chaos.fleets.zoo_judge import Observed, RolloutSnapshot
@@ -70,7 +79,7 @@ async def run(options: Options, programs: Programs, folder: Path, say: Callable[
     }
     config = OPEN if options.shows_log else OPEN.replace("log_dest topic\n", "")
     with Mosquitto(folder / "broker", config) as broker:
-        destinations = {"default": {"broker": broker.url}}
+        destinations = {"default": {"broker": broker.url, "namespaces": [NAMESPACE]}}
         async with staged(folder, programs, failures, workers=1, destinations=destinations) as stage:
             await _Wave(options, stage, broker, left, say).perform()
     for seen in left.values():

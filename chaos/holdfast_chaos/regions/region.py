@@ -137,10 +137,11 @@ class Region(Cluster):
     def add_worker(self, other: Region, database: Path) -> None:
         """Adds a worker that can read from the other region and write to an SQLite file."""
         own = {f"HOLDFAST_{name.upper()}": value for name, value in self.access.items()}
+        shared = {"namespaces": ["*"]}
         worker = WorkerProcess(
             1,
             self.home,
-            {other.name: other.access, "db": {"url": f"sqlite:///{database}"}},
+            {other.name: {**other.access, **shared}, "db": {"url": f"sqlite:///{database}", **shared}},
             own,
             host=self._ip,
         )

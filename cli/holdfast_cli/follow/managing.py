@@ -103,7 +103,7 @@ def _columns_of(texts: Iterable[str], section: str) -> list[tuple[str, str]]:
 async def create(options: Options, asked: CreateOptions) -> None:
     settings = _settings_of(asked)
     entries.check(job := Job(namespace=asked.namespace, name=asked.name, kind=KIND))
-    destination = tracking.destination_name(options, asked.destination, "database")
+    destination = tracking.destination_name(options, asked.destination, "database", job.namespace)
     if folder := dev_worker.folder_of(parse_endpoints(options.endpoints)):
         dev_worker.permit_following(folder, destination, job.namespace, settings.table)
     job = msgspec.structs.replace(job, destination=destination)

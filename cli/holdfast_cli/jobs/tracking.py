@@ -40,8 +40,8 @@ async def open_tracker(options: Options, namespace: str | None = None) -> AsyncI
             raise CommandError(str(error), exit_code, error.cause) from None
 
 
-def destination_name(options: Options, given: str, kind: str) -> str:
-    """Converts the value of --to into a name for `Job.destination`.
+def destination_name(options: Options, given: str, kind: str, *namespaces: str) -> str:
+    """Converts the value of --to into a name for the `Job.destination` of jobs in `namespaces`.
 
     `kind` is the type of destination. Only the worker of `holdfast dev` can be given an address; for other
     workers, an address raises click.ClickException.
@@ -52,9 +52,10 @@ def destination_name(options: Options, given: str, kind: str) -> str:
     if (folder := dev_worker.folder_of(parse_endpoints(options.endpoints))) is None:
         raise click.UsageError(
             "give the name of a destination, not its address: addresses and secrets stay with the workers."
-            f" Name it there with `holdfast worker --{kind} NAME={form}`, or in the file of --config"
+            f" Name it there with `holdfast worker --{kind} NAME={form} -n {namespaces[0]}`, or in the file"
+            " of --config"
         )
-    return dev_worker.add_destination(folder, key, given)
+    return dev_worker.add_destination(folder, key, given, *namespaces)
 
 
 def print_job(options: Options, entry: Entry, problem: str, text: str) -> None:

@@ -13,8 +13,8 @@ from holdfast._shared.distribution import install_command
 from holdfast_cli.commands import CommandError, Options, endpoints_option, note, run, subcommand
 
 EXAMPLES = """
-# Run the jobs that write to a database, which becomes the destination `default`
-$ holdfast worker --database postgresql://shop@127.0.0.1/shop
+# Run the jobs of the namespace shop that write to a database, which becomes the destination `default`
+$ holdfast worker --database postgresql://shop@127.0.0.1/shop -n shop
 
 # Read the destinations and their secrets from a file
 $ holdfast worker --config worker.toml --endpoints 10.0.0.1:7400 --http 0.0.0.0:7600
@@ -52,6 +52,12 @@ def _address(_ctx: click.Context, _parameter: click.Parameter, given: str | None
     help="Add an MQTT broker as a destination. May be repeated.",
 )  # fmt: skip
 @click.option(
+    "-n", "--namespace", "namespaces", multiple=True, metavar="NAME",
+    help="A namespace whose jobs may use the destinations of these three flags, or '*' for all. May be"
+    " repeated. Default: the only one that the worker's user administers, or `default` without access"
+    " control.",
+)  # fmt: skip
+@click.option(
     "--http", "--http-address", metavar="ADDRESS", callback=_address,
     help="Address of /metrics, /healthz and /readyz. Default: 127.0.0.1:7600, if it is free.",
 )  # fmt: skip
@@ -65,6 +71,7 @@ def worker(
     databases: tuple[str, ...],
     clusters: tuple[str, ...],
     brokers: tuple[str, ...],
+    namespaces: tuple[str, ...],
     http: tuple[str, int] | None,
     log_format: str,
 ) -> None:
@@ -75,6 +82,8 @@ def worker(
     """
     if options.is_shell:
         raise click.UsageError("a worker needs its own process: run it outside of the shell")
+    if namespaces and not (databases or clusters or brokers):
+        raise click.UsageError("-n goes with --database, --cluster or --broker: in a file, set `namespaces`")
     if any(importlib.util.find_spec(name) is None for name in MODULES):
         raise CommandError(f"the worker is not installed: {install_command('worker')}")
     from holdfast._shared import logs
@@ -86,7 +95,7 @@ def worker(
         if any(map(has_secret, addresses)):
             note(f"warning: other users of this machine can see a password in {flag}: use --config")
     given = {"url": databases, "endpoints": clusters, "broker": brokers}
-    flags = [flag_table(key, each) for key, addresses in given.items() for each in addresses]
+    flags = [flag_table(key, each, namespaces) for key, addresses in given.items() for each in addresses]
     connect = partial(options.connect, options.endpoints, timeout_s=options.timeout_s, **options.credentials)
     try:
         config = Config(file, flags)

@@ -80,7 +80,7 @@ async def create(
         saved[here.namespace] = await replaced.save(here, source, consumer, keys, folder)
 
     async with connected(options) as clusters:
-        name = _destination(options, destination, source)
+        name = _destination(options, destination, source, names)
         request = setup.MirrorOptions(
             source, name, bool(destination), queue_bytes, fence_after_ms, overwrite, reverses, not no_wait
         )
@@ -97,9 +97,9 @@ async def create(
     print_result(options, rows)
 
 
-def _destination(options: Options, given: str | None, source: str) -> str:
+def _destination(options: Options, given: str | None, source: str, names: tuple[str, ...]) -> str:
     try:
-        return tracking.destination_name(options, given or source, "cluster")
+        return tracking.destination_name(options, given or source, "cluster", *names)
     except click.UsageError:  # only the worker of `holdfast dev` takes an address
         if given:
             raise

@@ -20,7 +20,7 @@ async def create(
         topics = Settings(prefix).topic("DEVICE", "")
     except ValueError as flaw:
         raise click.UsageError(str(flaw)) from None
-    destination = tracking.destination_name(options, to, "broker")
+    destination = tracking.destination_name(options, to, "broker", namespace)
     settings = {"prefix": prefix, "allow": allow}
     job = Job(namespace=namespace, name=name, kind=KIND, destination=destination, settings=settings)
     entries.check(job)

@@ -62,7 +62,7 @@ async def create(options: Options, arguments: CreateOptions) -> None:
         creates_table=arguments.create_table, queue_bytes=arguments.queue_size, waits=not arguments.no_wait,
         takes_over=arguments.take_over,
     )  # fmt: skip
-    destination = tracking.destination_name(options, arguments.destination, "database")
+    destination = tracking.destination_name(options, arguments.destination, "database", arguments.namespace)
     job = Job(namespace=arguments.namespace, name=arguments.name, kind=KIND, destination=destination)
     entries.check(job)
     options.announce_cluster()

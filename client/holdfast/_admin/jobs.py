@@ -21,10 +21,15 @@ from holdfast.changes import Backlog
 from holdfast.changes._results import backlog_of
 from holdfast.client import Client
 from holdfast.errors import HoldfastError, InvalidError, Reason
+from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.types import Item
 from holdfast.v1 import access_pb2, placement_pb2
 
 POLL_S: Final = 0.1
+
+
+def _administered(me: access_pb2.WhoAmIResponse) -> set[str]:
+    return {right.namespace for right in me.rights if right.permission == right.PERMISSION_ADMIN}
 
 
 class Jobs:
@@ -132,11 +137,18 @@ class Jobs:
         Returns None if that applies to all namespaces.
         """
         me = await self._admin.who_am_i(access_pb2.WhoAmIRequest())
-        right = access_pb2.Right
-        administered = {r.namespace for r in me.rights if r.permission == right.PERMISSION_ADMIN}
+        right, administered = access_pb2.Right, _administered(me)
         readable = {r.namespace for r in me.rights if r.permission == right.PERMISSION_READ and not r.prefix}
         everything = {"*", JOBS_NAMESPACE} & readable if to_read else set()
         return None if not me.enabled or "*" in administered or everything else tuple(sorted(administered))
+
+    async def own_namespace(self) -> str | None:
+        """Returns the only namespace that the caller administers, or `default` without access control."""
+        me = await self._admin.who_am_i(access_pb2.WhoAmIRequest())
+        if not me.enabled:
+            return DEFAULT_NAMESPACE
+        administered = _administered(me) - {JOBS_NAMESPACE}
+        return administered.pop() if len(administered) == 1 and "*" not in administered else None
 
     async def create_namespace(self) -> None:
         """Creates the namespace of jobs, unless it exists. The node chooses its settings."""

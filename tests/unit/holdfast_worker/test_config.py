@@ -6,6 +6,8 @@ import os
 from pathlib import Path
 
 import pytest
+from holdfast._shared.jobs.matching import obstacle
+from holdfast._shared.jobs.records import Job, Worker
 from holdfast_worker.config import Config, ConfigError, flag_table
 from sqlalchemy import make_url
 
@@ -64,7 +66,7 @@ def test_secrets_come_from_files_and_variables_and_are_hidden(tmp_path, monkeypa
         ('broker = "mqtts://hub"\ntls_ca = "absent"', "No such file"),
         ('url = "mqtt://hub"', "is given as `broker`"),
         (f'{URL}namespaces = "orders"', "must be a list"),
-        (f'{URL}namespaces = ["*"]', "leave it out to permit all"),
+        (f'{URL}namespaces = ["shop-*"]', "must be a list of names"),
         ('url = "sqlite://"', "would lose every write"),
         ("", "give url"),
         (f'endpoints = "eu:7400"\ntoken = "holdfast_{SECRET}"', "only sent over TLS"),
@@ -87,6 +89,44 @@ def test_a_flag_may_name_its_destination():
     assert list(Config(flags=[flag_table("url", url) for url in urls]).bindings) == ["default", "copy"]
     with pytest.raises(ConfigError, match="defined twice"):
         Config(flags=[flag_table("url", urls[0]), flag_table("endpoints", "eu:7400")])
+
+
+@pytest.mark.parametrize(
+    ("kind", "address"),
+    [("write-behind", URL), ("mqtt", 'broker = "mqtt://hub"\n'), ("mirror", 'endpoints = "eu:7400"\n')],
+)
+@pytest.mark.parametrize(
+    ("setting", "own", "served"),
+    [
+        ("", None, []),
+        ("", "default", ["default"]),
+        ('namespaces = ["shop"]', "default", ["shop"]),
+        ("namespaces = []", "default", []),
+        ('namespaces = ["*"]', None, ["default", "shop", "blog"]),
+    ],
+)
+def test_a_destination_serves_only_the_namespaces_that_are_named(
+    kind, address, setting, own, served, tmp_path
+):
+    """Or else the worker's own."""
+    offer = configured(tmp_path, f"[destinations.it]\n{address}{setting}").bindings["it"].offer(own)
+
+    assert [name for name in ("default", "shop", "blog") if not _obstacle(offer, name, kind)] == served
+
+
+def test_a_namespace_that_may_follow_a_table_may_not_write_the_others(tmp_path):
+    offer = (
+        configured(tmp_path, f'[destinations.it]\n{URL}follow.fleet = ["lamps"]').bindings["it"].offer(None)
+    )
+
+    assert not _obstacle(offer, "fleet", "follow")
+    assert "add fleet to its `namespaces`" in _obstacle(offer, "fleet", "write-behind")
+    assert 'follow."blog" = ["lamps"]' in _obstacle(offer, "blog", "follow")
+
+
+def _obstacle(offer, namespace, kind):
+    job = Job(namespace=namespace, name="job", kind=kind, destination="it", settings={"table": "lamps"})
+    return obstacle(job, Worker(name="worker", kinds={kind: 1}, destinations={"it": offer}))
 
 
 def test_a_wrong_change_keeps_the_earlier_destinations(tmp_path):

@@ -16,7 +16,7 @@ import itertools
 import os
 import re
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any, Final
@@ -27,6 +27,7 @@ from holdfast._admin.jobs import Jobs
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.network.settings import Tls
 from holdfast.errors import HoldfastError, UnauthenticatedError
+from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast_raft.platform import operating_system
 from holdfast_worker.config import Config, ConfigError
 from holdfast_worker.destinations import Database
@@ -89,8 +90,8 @@ def folder_of(addresses: Iterable[str]) -> Path | None:
     return None
 
 
-def add_destination(folder: Path, key: str, address: str) -> str:
-    """Adds a job destination to the worker's config file if it is missing, and returns its name.
+def add_destination(folder: Path, key: str, address: str, *namespaces: str) -> str:
+    """Lets namespaces use a destination, which it adds to the worker's file if needed. Returns its name.
 
     `key` is the setting that holds the address, as listed in GIVEN_AS. Raises CommandError on failure.
     """
@@ -103,18 +104,38 @@ def add_destination(folder: Path, key: str, address: str) -> str:
         stem = "-".join(re.findall("[a-z0-9]+", last_part.lower()[:50])) or destination.type
         with safe_files.locked(folder):
             known = Config(file).bindings
-            if same := [name for name, binding in known.items() if binding[:2] == (destination, None)]:
-                return same[0]
+            same = [name for name, binding in known.items() if binding.destination == destination]
             names = itertools.chain([stem], (f"{stem}-{number}" for number in itertools.count(2)))
-            name = next(name for name in names if name not in known)
+            name = same[0] if same else next(name for name in names if name not in known)
             document = tomlkit.parse(file.read_text(encoding="utf-8"))
-            document.setdefault("destinations", tomlkit.table(is_super_table=True))[name] = {key: address}
+            tables = document.setdefault("destinations", tomlkit.table(is_super_table=True))
+            if not same:
+                tables[name] = {key: address, "namespaces": []}
+            _permit(tables[name], namespaces)
             safe_files.replace_file(file, tomlkit.dumps(document).encode())
     except ConfigError as error:
         raise CommandError(str(error).removeprefix("destination 'new': ")) from None
     except OSError as error:
         raise CommandError(f"cannot write {file}: {error.strerror}") from None
     return name
+
+
+def _permit(table: Any, namespaces: Iterable[str]) -> None:
+    """Adds namespaces to a destination's table. One without a list has served `default` so far."""
+    table["namespaces"] = sorted({*table.get("namespaces", [DEFAULT_NAMESPACE]), *namespaces})
+
+
+def name_namespaces(folder: Path, jobs: Sequence[Job]) -> None:
+    """Gives each destination without `namespaces`, as 0.7.0 wrote them, those of the jobs that use it."""
+    file = folder / CONFIG_FILE
+    with contextlib.suppress(ConfigError, OSError), safe_files.locked(folder):  # the worker reports these
+        unnamed = {name for name, binding in Config(file).bindings.items() if binding.namespaces is None}
+        if used := unnamed & {job.destination for job in jobs}:
+            document: Any = tomlkit.parse(file.read_text(encoding="utf-8"))
+            for name in used:
+                users = [job.namespace for job in jobs if job.destination == name]
+                _permit(document["destinations"][name], users)
+            safe_files.replace_file(file, tomlkit.dumps(document).encode())
 
 
 def permit_following(folder: Path, destination: str, namespace: str, table: str) -> None:
@@ -180,6 +201,7 @@ async def _poll(folder: Path, shape: Shape) -> None:
         jobs = Jobs(client)
         while not (await jobs.exist() and await jobs.entries_of(None)):  # noqa: ASYNC110 - as a worker polls
             await asyncio.sleep(POLL_S)
+        name_namespaces(folder, [entry.job for entry in await jobs.entries_of(None) if entry.status])
 
 
 async def start_bridge(folder: Path, shape: Shape, namespace: str, url: str) -> None:
@@ -187,7 +209,7 @@ async def start_bridge(folder: Path, shape: Shape, namespace: str, url: str) -> 
 
     An existing job keeps its settings. Raises CommandError or HoldfastError on failure.
     """
-    destination = add_destination(folder, "broker", url)
+    destination = add_destination(folder, "broker", url, namespace)
     async with _connect(shape) as client:
         jobs = Jobs(client)
         # The user may have replaced our job with one of another name. Two bridges on the same topics would

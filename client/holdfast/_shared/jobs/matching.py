@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from holdfast._shared.jobs import tables
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.kinds import GIVEN_AS, KINDS
-from holdfast._shared.jobs.records import Job, Worker
+from holdfast._shared.jobs.records import Job, Offer, Worker
 from holdfast._shared.text import one_line
 
 
@@ -24,6 +24,13 @@ def obstacle(job: Job, worker: Worker) -> str:
     return _destination_obstacle(job, worker, needed) if job.destination or needed else ""
 
 
+def permits(offer: Offer, job: Job) -> bool:
+    """Returns whether the job's namespace may use the destination for this kind of job."""
+    if job.kind != tables.KIND and job.namespace in offer.only_follow:
+        return False
+    return offer.namespaces is None or job.namespace in offer.namespaces
+
+
 def _destination_obstacle(job: Job, worker: Worker, needed: str) -> str:
     name, offer = job.destination[:80], worker.destinations.get(job.destination)
     if offer is None:
@@ -31,15 +38,16 @@ def _destination_obstacle(job: Job, worker: Worker, needed: str) -> str:
         return f"has no destination {name!r} (it has: {known}): add it to its configuration"
     if needed and offer.type != needed:
         return f"has a {offer.type} as destination {name!r}, and the job needs a {needed}"
-    if offer.namespaces is not None and job.namespace not in offer.namespaces:
-        return (
-            f"does not permit namespace {job.namespace} to use destination {name!r}: add it to `namespaces`"
-        )
     if job.kind == tables.KIND and (table := job.settings.get("table")) not in offer.follow.get(
         job.namespace, ()
     ):
         setting = f"follow.{json.dumps(job.namespace)} = [{json.dumps(table)[:200]}]"
         return f"does not permit the namespace to follow this table: add `{setting}` to destination {name!r}"
+    if not permits(offer, job):
+        return (
+            f"does not permit namespace {job.namespace} to use destination {name!r}: choose another with"
+            f" --to, or add {job.namespace} to its `namespaces` (-n for a destination in the worker's flags)"
+        )
     return ""
 
 
@@ -47,7 +55,7 @@ def why_unheld(job: Job, workers: Sequence[Worker]) -> str:
     """Returns why none of the workers can run the job, or "" if one of them can."""
     if not workers:
         needed = KINDS[job.kind].destination if job.kind in KINDS else ""
-        example = f" --{needed} {job.destination}={GIVEN_AS[needed][1]}" if needed else ""
+        example = f" --{needed} {job.destination}={GIVEN_AS[needed][1]} -n {job.namespace}" if needed else ""
         return f"no worker is running: start one with `holdfast worker{example}`"
     by_obstacle = {obstacle(job, worker): worker.name for worker in workers}
     if "" in by_obstacle:

@@ -101,13 +101,16 @@ class Status(Struct, frozen=True, kw_only=True):
 class Offer(Struct, frozen=True, kw_only=True):
     """The public description of a worker's destination, without its address or secrets.
 
-    If `namespaces` is None, every namespace may use the destination. `follow` has the tables that each
-    namespace may follow.
+    Attributes:
+        namespaces: The namespaces that may use the destination, or None if all may.
+        follow: The tables that each namespace may follow.
+        only_follow: Those of `namespaces` that may do nothing but follow their tables.
     """
 
     type: str
     namespaces: tuple[str, ...] | None = None
     follow: dict[str, tuple[str, ...]] = {}
+    only_follow: tuple[str, ...] = ()
 
 
 class Worker(Struct, frozen=True, kw_only=True):
