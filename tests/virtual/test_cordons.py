@@ -9,9 +9,12 @@ from holdfast._admin.connection import Connection
 from holdfast._shared.hosts import host_of
 from holdfast.errors import HoldfastError
 from holdfast.v1 import placement_pb2 as pb
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.placement.cluster import PLACEMENT_GROUP
+from holdfast_node.status import cordons
 
 from tests.virtual.scenarios import nodes_of, slow_disks, with_cluster
+from tests.virtual.stubs import failure_of
 
 pytestmark = pytest.mark.slow
 
@@ -159,11 +162,43 @@ async def test_an_exclusive_request_takes_over_no_cordon_or_drain(cluster):
 
 
 @with_cluster()
-async def test_a_cordon_by_id_succeeds_but_warns_of_what_a_cordon_of_the_host_is_refused_for(cluster):
+async def test_a_cordon_by_id_is_refused_like_that_of_a_host_unless_it_is_forced(cluster):
     assert "Warning" not in (await cluster.ask("SetNode", node=1, cordon_ms=600_000)).explanation
 
-    for at, dry_run in ((1, True), (2, True), (3, False)):
-        answer = await cluster.ask("SetNode", at=at, node=2, cordon_ms=600_000, dry_run=dry_run)
-        assert answer.explanation.count("Warning: without") == 1
-        assert "is cordoned, so it may stop too" in answer.explanation
+    for at, fields in ((1, {}), (2, {"dry_run": True}), (3, {"force": False})):
+        request = cluster.ask("SetNode", at=at, node=2, cordon_ms=600_000, weight=7, **fields)
+        assert "is cordoned, so it may stop too. Bring" in (await failure_of(request)).details()
+    assert await cordoned(cluster) == [1]
+    assert 7 not in [node.weight for node in (await cluster.ask("ListNodes")).nodes]
+
+    forced = await cluster.ask("SetNode", node=2, cordon_ms=600_000, weight=7, force=True)
+    assert (forced.explanation.count("Warning: without"), forced.node.weight) == (1, 7)
     assert await cordoned(cluster) == [1, 2]
+
+
+@with_cluster()
+async def test_one_of_several_cordons_by_id_or_host_is_granted(cluster):
+    by_id = [cluster.ask("SetNode", node=number, cordon_ms=600_000) for number in (1, 2)]
+
+    await asyncio.gather(*by_id, cordon(cluster, 3), return_exceptions=True)
+
+    assert len(await cordoned(cluster)) == 1
+
+
+@with_cluster()
+async def test_a_cordon_with_an_invalid_setting_is_not_stored(cluster):
+    failure = await failure_of(cluster.ask("SetNode", node=1, cordon_ms=600_000, weight=1 << 30))
+
+    assert "weight" in failure.details()
+    assert await cordoned(cluster) == []
+
+
+@with_cluster()
+async def test_before_its_level_a_cordon_by_id_is_refused_only_for_a_client_that_knows_force(
+    cluster, monkeypatch
+):
+    monkeypatch.setattr(cordons, "SAFE_DEFAULTS_LEVEL", LEVEL_MAX + 1)
+    await cluster.ask("SetNode", node=1, cordon_ms=600_000)
+
+    await failure_of(cluster.ask("SetNode", node=2, cordon_ms=600_000, force=False))
+    assert "Warning: without" in (await cluster.ask("SetNode", node=2, cordon_ms=600_000)).explanation

@@ -40,12 +40,26 @@ async def test_invalid_changes_of_the_placement_group_are_refused(cluster):
         ("SplitShard", {"group": placement.group, "key": b"m"}, "placement group"),
         ("MergeShards", {"group": placement.group, "other": 2}, "placement group"),
         ("MoveShard", {"group": placement.group, "nodes": nodes_of(placement)}, "already"),
+        ("MoveShard", {"group": placement.group, "nodes": [4, 1]}, "with 2 replicas instead of 3"),
         ("CreateNamespace", {"namespace": {"name": ""}}, "1..64"),
     )
     for method, fields, says in refused:
         failure = await failure_of(cluster.ask(method, **fields))
         assert says in failure.details()
         assert failure.code() is grpc.StatusCode.INVALID_ARGUMENT, method
+
+
+@with_cluster()
+async def test_a_move_takes_no_replicas_that_the_namespace_asks_for(cluster):
+    (shard,) = await cluster.shards()
+
+    failure = await failure_of(cluster.ask("MoveShard", group=shard.group, nodes=[3]))
+
+    assert "with 1 replica instead of 3. Name at least 3 nodes" in failure.details()
+    assert not (await cluster.ask("ListPlans", ended=True)).plans
+    await cluster.ask("SetNamespace", name="default", replicas=1)
+    await cluster.carry_out("MoveShard", group=shard.group, nodes=[3])
+    assert [list(nodes_of(each)) for each in await cluster.shards()] == [[3]]
 
 
 @pytest.mark.parametrize("moment_s", [0.0, 0.005, 0.02, 0.1, 0.3])

@@ -10,11 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from holdfast._shared.text import seconds_text
+from holdfast._shared.text import count_text, group_text, seconds_text
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange
 
-from holdfast_node.placement.cluster import START_OR_RECOVER, Refusal, StoredShard, ids
+from holdfast_node.placement.cluster import REPLICAS_DEFAULT, START_OR_RECOVER, Refusal, StoredShard, ids
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.namespaces import cut_refusal
 from holdfast_node.placement.nodes import unknown_node
@@ -160,6 +160,25 @@ class AdminPlanner:
             if refusal is not None:
                 return refusal
         return self._checked(Kind.MOVE, (group,), (Part(shard.start, shard.end, tuple(nodes)),))
+
+    def shrink_refusal(self, group: int, nodes: Sequence[int]) -> Refusal | None:
+        """Returns why a valid move to these nodes would leave too few replicas, or None if it would not."""
+        shard = self._content.find_group(group)
+        assert shard is not None, "the move is valid"
+        wanted = REPLICAS_DEFAULT if shard.is_placement else self._content.space_of(shard).replicas
+        least = min(len(shard.replicas), wanted)
+        if len(nodes) >= least:
+            return None
+        newcomer = next((node for node in nodes if node not in shard.replicas), "NODE")
+        message = (
+            f"the move would leave {group_text(group, shard.namespace)} with"
+            f" {count_text(len(nodes), 'replica')} instead of {len(shard.replicas)}. Name at least {least}"
+            f" nodes, or move one replica: `holdfast shard move {group} --from NODE --to {newcomer}`"
+        )
+        if not shard.is_placement:
+            command = f"holdfast namespace set {shard.namespace} --replicas {len(nodes)}"
+            message += f". To have fewer replicas, run `{command}`"
+        return Refusal(Reason.INVALID, message, "nodes")
 
     def move_one(self, group: int, from_node: int, to_node: int) -> Shape | Refusal:
         """Plans a move of one replica to another node."""

@@ -98,7 +98,7 @@ from holdfast_node.rpc.watch_service import WatchService
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watcher import WatchBudget
 from holdfast_node.status.comparison import Comparison
-from holdfast_node.status.cordons import cordon_guards, cordon_methods
+from holdfast_node.status.cordons import Cordons
 from holdfast_node.status.events.event_store import EventStore
 from holdfast_node.status.events.recorder import Recorder
 from holdfast_node.status.events.service import EventsService
@@ -519,6 +519,7 @@ class NodeParts:
         devices = DevicesService(context, self._core, self._gateway, self._forwarder)
         queues = Queues(context, self._core, self._gateway)
         placement = PlacementService(context, self._node, self._core, self._forwarder)
+        cordons = Cordons(context, placement, self._forwarder)
         recovery = RecoveryService(self._core, self._survivor, self._directory, self._forwarder)
         sources = context, self._core, placement, self._forwarder, devices.store, self._survivor
         gatherer = Gatherer(*sources)
@@ -544,14 +545,14 @@ class NodeParts:
             *MirrorsService(context, self._core, self._gateway, leader).methods(),
             *WatchService(context, self._forwarder).methods(),
             *placement.methods(),
-            *cordon_methods(context, placement, self._forwarder),
+            *cordons.methods(),
             *AccessService(context, access).methods(),
             *BackupService(context, self._core, access, self._node.backups, self._forwarder).methods(),
             *recovery.methods(),
             *TracingService(context, self._core, self._forwarder).methods(),
             *reflection.methods(),
         ]
-        others = device_guards(self._core, devices.store), cordon_guards(context, placement, self._forwarder)
+        others = device_guards(self._core, devices.store), cordons.guards()
         methods = guarded(methods, jobs.guards(), tables.guards(), queues.guards(), *others)
         checks = health_service.methods(self._health, methods)
         main_handlers = Handlers(context, config, methods + checks, leader.check_majority)

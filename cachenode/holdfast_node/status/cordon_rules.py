@@ -70,11 +70,14 @@ def planned_groups(plans: Iterable[pb.Plan]) -> list[Shard]:
 
 
 async def cordon_host(
-    cluster: Cluster, request: pb.CordonHostRequest, lock: asyncio.Lock
+    cluster: Cluster, request: pb.CordonHostRequest, lock: asyncio.Lock, only_node: int | None = None
 ) -> pb.CordonHostResponse:
-    """Implements `Placement.CordonHost`. Competing requests should share the lock. Raises HoldfastError."""
+    """Implements `Placement.CordonHost`. Competing requests should share the lock. Raises HoldfastError.
+
+    With `only_node`, the other nodes at that address are left alone.
+    """
     layout = await cluster.layout()
-    check = _MajorityCheck(request, layout)
+    check = _MajorityCheck(request, layout, only_node)
     check.enforce_exclusive(layout)
     check.enforce(layout)  # before the survey, so that hosts that wait for their turn cost little
     await check.survey(cluster, layout)
@@ -87,14 +90,6 @@ async def cordon_host(
         response = await _store_and_confirm(cluster, request, check, layout.cordoned)
     response.warnings.extend(warnings)
     return response
-
-
-async def stop_warnings(cluster: Cluster, address: str) -> list[str]:
-    """Returns the warnings that a forced cordon of the node at this address would give."""
-    layout = await cluster.layout()
-    check = _MajorityCheck(pb.CordonHostRequest(host=address, force=True), layout)
-    await check.survey(cluster, layout)
-    return check.enforce(layout)
 
 
 async def _store_and_confirm(
@@ -123,9 +118,11 @@ async def _store_and_confirm(
 class _MajorityCheck:
     """Checks that every group keeps its majority without the nodes of one host."""
 
-    def __init__(self, request: pb.CordonHostRequest, layout: Layout) -> None:
+    def __init__(self, request: pb.CordonHostRequest, layout: Layout, only_node: int | None) -> None:
         self._request = request
         self.stopping = {node.id for node in layout.nodes if is_named(request.host, node.address)}
+        if only_node is not None:
+            self.stopping &= {only_node}
         if not self.stopping:
             hosts = ", ".join(sorted({host_of(node.address) for node in layout.nodes}))
             message = f"there is no node at {request.host[:300]}; the hosts are {hosts}"

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 from holdfast._shared.status.overview import NodeReplica, Overview
-from holdfast.errors import HoldfastError
+from holdfast._shared.status.readiness import is_unsafe
+from holdfast.errors import HoldfastError, error
 from holdfast.v1 import placement_pb2 as pb
 
+from holdfast_node.feature_levels import SAFE_DEFAULTS_LEVEL
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.placement.commands import SetNode
 from holdfast_node.requests import messages
@@ -23,44 +27,56 @@ from holdfast_node.rpc.placement.convert import CORDON_MS_MAX, node_fields, plan
 from holdfast_node.rpc.placement.leader import Leading
 from holdfast_node.rpc.placement.service import PlacementService
 from holdfast_node.status.cluster_view import Report
-from holdfast_node.status.cordon_rules import Layout, cordon_host, planned_groups, stop_warnings
+from holdfast_node.status.cordon_rules import Layout, cordon_host, planned_groups
 
 SURVEY_TIMEOUT_S: Final = 2.0
 _SURVEY: Final = pb.ListReplicasRequest(digests=pb.ListReplicasRequest.DIGESTS_OMITTED, for_status=True)
 
 
-def cordon_methods(context: NodeContext, placement: PlacementService, forwarder: Forwarder) -> list[Method]:
-    """Returns the method CordonHost, which needs the status of all replicas."""
-    lock = asyncio.Lock()
+class Cordons:
+    """Serves both calls that cordon nodes. They need the status of all replicas."""
 
-    async def cordon(leading: Leading, request: pb.CordonHostRequest) -> pb.CordonHostResponse:
+    def __init__(self, context: NodeContext, placement: PlacementService, forwarder: Forwarder) -> None:
+        self._leader = placement.leader
+        self._cluster = partial(_LedCluster, context, placement, forwarder)
+        self._lock = asyncio.Lock()
+
+    def methods(self) -> list[Method]:
+        return methods_of(pb, "Placement", {"CordonHost": self._leader.handler(self._cordon_host)})
+
+    def guards(self) -> Guards:
+        return {"Placement/SetNode": self._set_node}
+
+    async def _cordon_host(self, leading: Leading, request: pb.CordonHostRequest) -> pb.CordonHostResponse:
         if not 0 < request.cordon_ms <= CORDON_MS_MAX:
             raise messages.invalid("cordon_ms", f"must be 1..{CORDON_MS_MAX}, not {request.cordon_ms}")
-        cluster = _LedCluster(context, placement, forwarder, leading)
-        return await cordon_host(cluster, request, lock)
+        return await cordon_host(self._cluster(leading), request, self._lock)
 
-    return methods_of(pb, "Placement", {"CordonHost": placement.leader.handler(cordon)})
-
-
-def cordon_guards(context: NodeContext, placement: PlacementService, forwarder: Forwarder) -> Guards:
-    """Returns a guard that makes the check of CordonHost for a cordon by SetNode, where it only warns."""
-
-    async def set_node(proceed: Handler, request: pb.SetNodeRequest, call: Call) -> Any:
-        response = await proceed(request, call)
+    async def _set_node(self, proceed: Handler, request: pb.SetNodeRequest, call: Call) -> Any:
         if not request.cordon_ms:
-            return response
-        warnings = []
-        try:
-            async with asyncio.timeout((call.deadline - context.now()) / 2):
-                if leading := await placement.leader.confirmed(call):  # else the leader has done this
-                    cluster = _LedCluster(context, placement, forwarder, leading)
-                    warnings = await stop_warnings(cluster, response.node.address)
-        except (HoldfastError, TimeoutError):
-            warnings = ["it is not known whether the node can stop safely: see `holdfast cluster health`"]
-        response.explanation += "".join(f". Warning: {each}" for each in warnings)
-        return response
+            return await proceed(request, call)
+        return await self._leader.handler(partial(self._cordon_node, proceed))(request, call)
 
-    return {"Placement/SetNode": set_node}
+    async def _cordon_node(self, proceed: Handler, leading: Leading, request: pb.SetNodeRequest) -> Any:
+        """Grants the cordon as CordonHost does, once the whole request has proved valid."""
+        trial = copy.copy(request)
+        trial.dry_run = True
+        preview = await proceed(trial, leading.call)
+        # A client of 0.7.0 cannot say that it means to force the cordon.
+        force = request.force if request.HasField("force") else leading.state.level < SAFE_DEFAULTS_LEVEL
+        cordon = pb.CordonHostRequest(
+            host=preview.node.address, cordon_ms=request.cordon_ms, force=force, dry_run=request.dry_run
+        )
+        try:
+            granted = await cordon_host(self._cluster(leading), cordon, self._lock, request.node)
+        except HoldfastError as failure:
+            if not is_unsafe(failure):
+                raise
+            message = f"{failure.message}. Bring those nodes back and uncordon them first, or use --force"
+            raise error(failure.reason, message, field=failure.field) from None
+        response = preview if request.dry_run else await proceed(request, leading.call)
+        response.explanation = ". Warning: ".join([preview.explanation, *granted.warnings])
+        return response
 
 
 @dataclass

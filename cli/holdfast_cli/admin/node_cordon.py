@@ -42,7 +42,7 @@ $ holdfast node cordon cache-3
 # In a playbook that runs on all hosts at once: wait for this host's turn
 $ holdfast node cordon cache-3 --wait
 
-# Cordon only node 3, for longer, and without the safety check
+# Cordon only node 3, and for longer
 $ holdfast node cordon 3 --for 2h
 """
 
@@ -72,9 +72,7 @@ def register(group: click.Group) -> None:
     "--for", "for_ms", type=MILLISECONDS, default=CORDON_MS, metavar="DURATION",
     help="How long the cordon lasts, such as 30s, 10m or 2h. Default: 10m.",
 )  # fmt: skip
-@click.option(
-    "--force", is_flag=True, help="Cordon a host even if stopping it now would make a shard unavailable."
-)
+@click.option("--force", is_flag=True, help="Cordon even if stopping it now would make a shard unavailable.")
 @click.option(
     "--wait",
     is_flag=True,
@@ -88,19 +86,18 @@ def cordon(options: Options, node: int | str, for_ms: int, force: bool, wait: bo
     While a node is cordoned, the planner gives it no new replicas, and does not replace its replicas if it
     goes down. The node keeps the replicas it has and continues to serve them.
 
-    If NODE is a host or HOST:PORT, the cluster grants the cordon only if it is safe to stop, even if several
-    hosts ask at once. It refuses if stopping it now would make a shard unavailable because other replicas are
-    down, lagging or cordoned. A shard that always depends on this host, such as one with a single replica,
-    only causes a warning.
+    The cluster grants the cordon only if it is safe to stop, even if several hosts ask at once. It refuses if
+    stopping now would make a shard unavailable because other replicas are down, lagging or cordoned. A shard
+    that always depends on this host, such as one with a single replica, only causes a warning.
     """
     if not for_ms:
         raise click.UsageError("--for must be more than 0; `holdfast node uncordon` ends a cordon")
     if isinstance(node, int):
         if wait:
-            raise click.UsageError("--wait needs a host or HOST:PORT, because a cordon by id is not checked")
+            raise click.UsageError(f"--wait needs a host or HOST:PORT: see `holdfast node show {node}`")
         with sendable():
-            unchecked = pb.SetNodeRequest(node=node, cordon_ms=for_ms, dry_run=dry_run)
-        change_node(options, unchecked, f"node {node} {_cordoned_text(for_ms)}")
+            by_id = pb.SetNodeRequest(node=node, cordon_ms=for_ms, force=force, dry_run=dry_run)
+        change_node(options, by_id, f"node {node} {_cordoned_text(for_ms)}")
         return
     with sendable():
         request = pb.CordonHostRequest(

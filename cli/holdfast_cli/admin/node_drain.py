@@ -172,7 +172,9 @@ async def _start_draining(admin: Connection, name: str, *, dry_run: bool) -> tup
     serving = [node for node in own if scheduling_state(node) == "serving"]
 
     def cordon(node: Node) -> Awaitable[Any]:
-        return admin.set_node(pb.SetNodeRequest(node=node.id, cordon_ms=CORDON_MS, dry_run=dry_run))
+        # This cordon only keeps the planner away. The node is not about to stop.
+        request = pb.SetNodeRequest(node=node.id, cordon_ms=CORDON_MS, force=True, dry_run=dry_run)
+        return admin.set_node(request)
 
     warnings = _host_warnings(nodes, own)
 

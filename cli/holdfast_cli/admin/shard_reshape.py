@@ -154,7 +154,7 @@ def merge(options: Options, shard: int, other: int, wait: bool, dry_run: bool) -
 @click.argument("shard", type=ID)
 @click.option(
     "--to", "to_nodes", type=NODE_IDS, required=True,
-    help="The nodes to move to. The first one becomes the leader. With --from, give only one.",
+    help="All nodes that will hold the shard, of which the first becomes the leader. With --from, give one.",
 )  # fmt: skip
 @click.option("--from", "from_node", type=ID, help="Move only the replica on this node.")
 @wait_option()

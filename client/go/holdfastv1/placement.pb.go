@@ -2659,7 +2659,8 @@ type MoveShardRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
 	// The nodes to move the shard to, of which the first becomes the leader. To move a single replica, leave this empty
-	// and set `from_node` and `to_node`.
+	// and set `from_node` and `to_node`. A list that would reduce the shard below its namespace's `replicas`, or the
+	// placement group below three, is refused with INVALID.
 	Nodes []uint32 `protobuf:"varint,2,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
 	// The node to move a replica from.
 	FromNode uint32 `protobuf:"varint,3,opt,name=from_node,json=fromNode,proto3" json:"from_node,omitempty"`
@@ -3723,13 +3724,16 @@ type SetNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Node  uint32                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
 	// Cordons the node for this many ms from now. 0 ends the cordon.
-	CordonMs      *uint64           `protobuf:"varint,2,opt,name=cordon_ms,json=cordonMs,proto3,oneof" json:"cordon_ms,omitempty"`
-	Draining      *bool             `protobuf:"varint,3,opt,name=draining,proto3,oneof" json:"draining,omitempty"`
-	Weight        *uint32           `protobuf:"varint,4,opt,name=weight,proto3,oneof" json:"weight,omitempty"`
-	Zone          *string           `protobuf:"bytes,5,opt,name=zone,proto3,oneof" json:"zone,omitempty"`
-	SetLabels     map[string]string `protobuf:"bytes,6,rep,name=set_labels,json=setLabels,proto3" json:"set_labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	DropLabels    []string          `protobuf:"bytes,7,rep,name=drop_labels,json=dropLabels,proto3" json:"drop_labels,omitempty"`
-	DryRun        bool              `protobuf:"varint,8,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	CordonMs   *uint64           `protobuf:"varint,2,opt,name=cordon_ms,json=cordonMs,proto3,oneof" json:"cordon_ms,omitempty"`
+	Draining   *bool             `protobuf:"varint,3,opt,name=draining,proto3,oneof" json:"draining,omitempty"`
+	Weight     *uint32           `protobuf:"varint,4,opt,name=weight,proto3,oneof" json:"weight,omitempty"`
+	Zone       *string           `protobuf:"bytes,5,opt,name=zone,proto3,oneof" json:"zone,omitempty"`
+	SetLabels  map[string]string `protobuf:"bytes,6,rep,name=set_labels,json=setLabels,proto3" json:"set_labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	DropLabels []string          `protobuf:"bytes,7,rep,name=drop_labels,json=dropLabels,proto3" json:"drop_labels,omitempty"`
+	DryRun     bool              `protobuf:"varint,8,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// Cordons the node even if stopping it would cost a shard its majority. If absent, it is false from feature level 9
+	// on, and true before.
+	Force         *bool `protobuf:"varint,9,opt,name=force,proto3,oneof" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3816,6 +3820,13 @@ func (x *SetNodeRequest) GetDropLabels() []string {
 func (x *SetNodeRequest) GetDryRun() bool {
 	if x != nil {
 		return x.DryRun
+	}
+	return false
+}
+
+func (x *SetNodeRequest) GetForce() bool {
+	if x != nil && x.Force != nil {
+		return *x.Force
 	}
 	return false
 }
@@ -6290,7 +6301,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\adry_run\x18\x05 \x01(\bR\x06dryRun\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8f\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb4\x03\n" +
 	"\x0eSetNodeRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x12 \n" +
 	"\tcordon_ms\x18\x02 \x01(\x04H\x00R\bcordonMs\x88\x01\x01\x12\x1f\n" +
@@ -6301,7 +6312,8 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"set_labels\x18\x06 \x03(\v2*.holdfast.v1.SetNodeRequest.SetLabelsEntryR\tsetLabels\x12\x1f\n" +
 	"\vdrop_labels\x18\a \x03(\tR\n" +
 	"dropLabels\x12\x17\n" +
-	"\adry_run\x18\b \x01(\bR\x06dryRun\x1a<\n" +
+	"\adry_run\x18\b \x01(\bR\x06dryRun\x12\x19\n" +
+	"\x05force\x18\t \x01(\bH\x04R\x05force\x88\x01\x01\x1a<\n" +
 	"\x0eSetLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\f\n" +
@@ -6309,7 +6321,8 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"_cordon_msB\v\n" +
 	"\t_drainingB\t\n" +
 	"\a_weightB\a\n" +
-	"\x05_zone\"\x91\x01\n" +
+	"\x05_zoneB\b\n" +
+	"\x06_force\"\x91\x01\n" +
 	"\x11CordonHostRequest\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x1b\n" +
 	"\tcordon_ms\x18\x02 \x01(\x04R\bcordonMs\x12\x14\n" +

@@ -103,8 +103,8 @@ type PlacementClient interface {
 	JoinCluster(ctx context.Context, in *JoinClusterRequest, opts ...grpc.CallOption) (*JoinClusterResponse, error)
 	// Registers a node in advance, so that it gets these settings when it joins from this address.
 	AddNode(ctx context.Context, in *AddNodeRequest, opts ...grpc.CallOption) (*AddNodeResponse, error)
-	// Changes a node's settings: cordon, drain, weight, zone and labels. Unlike CordonHost, it only warns, in
-	// `explanation`, if the node cannot stop safely. A drain warns there of replicas that have nowhere to go.
+	// Changes a node's settings: cordon, drain, weight, zone and labels. A cordon is checked and refused as by
+	// CordonHost. A drain warns in `explanation` of replicas that have nowhere to go.
 	SetNode(ctx context.Context, in *SetNodeRequest, opts ...grpc.CallOption) (*SetNodeResponse, error)
 	// Cordons all nodes of a host, if every shard keeps its majority without them and without the replicas that are
 	// cordoned, down or behind. Of several hosts that ask at once, only those succeed that can stop together. The others
@@ -512,8 +512,8 @@ type PlacementServer interface {
 	JoinCluster(context.Context, *JoinClusterRequest) (*JoinClusterResponse, error)
 	// Registers a node in advance, so that it gets these settings when it joins from this address.
 	AddNode(context.Context, *AddNodeRequest) (*AddNodeResponse, error)
-	// Changes a node's settings: cordon, drain, weight, zone and labels. Unlike CordonHost, it only warns, in
-	// `explanation`, if the node cannot stop safely. A drain warns there of replicas that have nowhere to go.
+	// Changes a node's settings: cordon, drain, weight, zone and labels. A cordon is checked and refused as by
+	// CordonHost. A drain warns in `explanation` of replicas that have nowhere to go.
 	SetNode(context.Context, *SetNodeRequest) (*SetNodeResponse, error)
 	// Cordons all nodes of a host, if every shard keeps its majority without them and without the replicas that are
 	// cordoned, down or behind. Of several hosts that ask at once, only those succeed that can stop together. The others

@@ -254,6 +254,7 @@ class AdminClient:
         Args:
             shard: The shard's `group`.
             nodes: The ids of all nodes that should hold the shard afterwards. The first becomes the leader.
+                They may not reduce the shard below its namespace's `replicas`.
         """
         ids = [number(node, "nodes") for node in checked_list(nodes, "nodes", "node ids")]
         if not ids:

@@ -1353,7 +1353,8 @@ class MoveShardRequest(_message.Message):
     @_builtins.property
     def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The nodes to move the shard to, of which the first becomes the leader. To move a single replica, leave this empty
-        and set `from_node` and `to_node`.
+        and set `from_node` and `to_node`. A list that would reduce the shard below its namespace's `replicas`, or the
+        placement group below three, is refused with INVALID.
         """
 
     def __init__(
@@ -1953,6 +1954,7 @@ class SetNodeRequest(_message.Message):
     SET_LABELS_FIELD_NUMBER: _builtins.int
     DROP_LABELS_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
     node: _builtins.int
     cordon_ms: _builtins.int
     """Cordons the node for this many ms from now. 0 ends the cordon."""
@@ -1960,6 +1962,10 @@ class SetNodeRequest(_message.Message):
     weight: _builtins.int
     zone: _builtins.str
     dry_run: _builtins.bool
+    force: _builtins.bool
+    """Cordons the node even if stopping it would cost a shard its majority. If absent, it is false from feature level 9
+    on, and true before.
+    """
     @_builtins.property
     def set_labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -1975,15 +1981,18 @@ class SetNodeRequest(_message.Message):
         set_labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         drop_labels: _abc.Iterable[_builtins.str] | None = ...,
         dry_run: _builtins.bool = ...,
+        force: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_cordon_ms", b"_cordon_ms", "_draining", b"_draining", "_weight", b"_weight", "_zone", b"_zone", "cordon_ms", b"cordon_ms", "draining", b"draining", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_cordon_ms", b"_cordon_ms", "_draining", b"_draining", "_force", b"_force", "_weight", b"_weight", "_zone", b"_zone", "cordon_ms", b"cordon_ms", "draining", b"draining", "force", b"force", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_cordon_ms", b"_cordon_ms", "_draining", b"_draining", "_weight", b"_weight", "_zone", b"_zone", "cordon_ms", b"cordon_ms", "draining", b"draining", "drop_labels", b"drop_labels", "dry_run", b"dry_run", "node", b"node", "set_labels", b"set_labels", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_cordon_ms", b"_cordon_ms", "_draining", b"_draining", "_force", b"_force", "_weight", b"_weight", "_zone", b"_zone", "cordon_ms", b"cordon_ms", "draining", b"draining", "drop_labels", b"drop_labels", "dry_run", b"dry_run", "force", b"force", "node", b"node", "set_labels", b"set_labels", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__cordon_ms: _TypeAlias = _typing.Literal["cordon_ms"]  # noqa: Y015
     _WhichOneofArgType__cordon_ms: _TypeAlias = _typing.Literal["_cordon_ms", b"_cordon_ms"]  # noqa: Y015
     _WhichOneofReturnType__draining: _TypeAlias = _typing.Literal["draining"]  # noqa: Y015
     _WhichOneofArgType__draining: _TypeAlias = _typing.Literal["_draining", b"_draining"]  # noqa: Y015
+    _WhichOneofReturnType__force: _TypeAlias = _typing.Literal["force"]  # noqa: Y015
+    _WhichOneofArgType__force: _TypeAlias = _typing.Literal["_force", b"_force"]  # noqa: Y015
     _WhichOneofReturnType__weight: _TypeAlias = _typing.Literal["weight"]  # noqa: Y015
     _WhichOneofArgType__weight: _TypeAlias = _typing.Literal["_weight", b"_weight"]  # noqa: Y015
     _WhichOneofReturnType__zone: _TypeAlias = _typing.Literal["zone"]  # noqa: Y015
@@ -1992,6 +2001,8 @@ class SetNodeRequest(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__cordon_ms) -> _WhichOneofReturnType__cordon_ms | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__draining) -> _WhichOneofReturnType__draining | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__force) -> _WhichOneofReturnType__force | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__weight) -> _WhichOneofReturnType__weight | None: ...
     @_typing.overload

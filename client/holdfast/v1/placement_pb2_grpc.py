@@ -327,8 +327,8 @@ class PlacementServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def SetNode(self, request, context):
-        """Changes a node's settings: cordon, drain, weight, zone and labels. Unlike CordonHost, it only warns, in
-        `explanation`, if the node cannot stop safely. A drain warns there of replicas that have nowhere to go.
+        """Changes a node's settings: cordon, drain, weight, zone and labels. A cordon is checked and refused as by
+        CordonHost. A drain warns in `explanation` of replicas that have nowhere to go.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

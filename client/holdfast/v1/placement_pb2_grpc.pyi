@@ -92,8 +92,8 @@ class PlacementStub:
     AddNode: _grpc.UnaryUnaryMultiCallable[_placement_pb2.AddNodeRequest, _placement_pb2.AddNodeResponse]
     """Registers a node in advance, so that it gets these settings when it joins from this address."""
     SetNode: _grpc.UnaryUnaryMultiCallable[_placement_pb2.SetNodeRequest, _placement_pb2.SetNodeResponse]
-    """Changes a node's settings: cordon, drain, weight, zone and labels. Unlike CordonHost, it only warns, in
-    `explanation`, if the node cannot stop safely. A drain warns there of replicas that have nowhere to go.
+    """Changes a node's settings: cordon, drain, weight, zone and labels. A cordon is checked and refused as by
+    CordonHost. A drain warns in `explanation` of replicas that have nowhere to go.
     """
     CordonHost: _grpc.UnaryUnaryMultiCallable[_placement_pb2.CordonHostRequest, _placement_pb2.CordonHostResponse]
     """Cordons all nodes of a host, if every shard keeps its majority without them and without the replicas that are
@@ -212,8 +212,8 @@ class PlacementAsyncStub(PlacementStub):
     AddNode: _aio.UnaryUnaryMultiCallable[_placement_pb2.AddNodeRequest, _placement_pb2.AddNodeResponse]  # type: ignore[assignment]
     """Registers a node in advance, so that it gets these settings when it joins from this address."""
     SetNode: _aio.UnaryUnaryMultiCallable[_placement_pb2.SetNodeRequest, _placement_pb2.SetNodeResponse]  # type: ignore[assignment]
-    """Changes a node's settings: cordon, drain, weight, zone and labels. Unlike CordonHost, it only warns, in
-    `explanation`, if the node cannot stop safely. A drain warns there of replicas that have nowhere to go.
+    """Changes a node's settings: cordon, drain, weight, zone and labels. A cordon is checked and refused as by
+    CordonHost. A drain warns in `explanation` of replicas that have nowhere to go.
     """
     CordonHost: _aio.UnaryUnaryMultiCallable[_placement_pb2.CordonHostRequest, _placement_pb2.CordonHostResponse]  # type: ignore[assignment]
     """Cordons all nodes of a host, if every shard keeps its majority without them and without the replicas that are
@@ -437,8 +437,8 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         request: _placement_pb2.SetNodeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.SetNodeResponse, _abc.Awaitable[_placement_pb2.SetNodeResponse]]:
-        """Changes a node's settings: cordon, drain, weight, zone and labels. Unlike CordonHost, it only warns, in
-        `explanation`, if the node cannot stop safely. A drain warns there of replicas that have nowhere to go.
+        """Changes a node's settings: cordon, drain, weight, zone and labels. A cordon is checked and refused as by
+        CordonHost. A drain warns in `explanation` of replicas that have nowhere to go.
         """
 
     @_abc_1.abstractmethod

@@ -77,6 +77,8 @@ def requested_shape(
         )
     elif request.nodes:
         shape = planner.move(request.group, tuple(request.nodes))
+        if isinstance(shape, Shape):
+            shape = planner.shrink_refusal(request.group, request.nodes) or shape
     elif request.from_node and request.to_node:
         shape = planner.move_one(request.group, request.from_node, request.to_node)
     else:

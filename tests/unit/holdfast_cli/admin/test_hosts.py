@@ -98,6 +98,7 @@ def test_no_node_of_a_host_takes_replicas_once_the_first_one_drains():
 
     sent = [(each.node, each.draining, each.cordon_ms > 0) for each in service.requests("SetNode")]
     assert sent == [(3, False, True), (4, False, True), (3, True, False), (4, True, False)]
+    assert all(each.force for each in service.requests("SetNode") if each.cordon_ms)
 
 
 def test_a_drain_keeps_the_operators_cordon_and_warns_of_two_hosts():
@@ -123,11 +124,10 @@ INTERRUPTED = refusal(Reason.LEADERSHIP_LOST, Outcome.UNKNOWN)
 
 
 @pytest.mark.usefixtures("overviews")
-def test_a_host_that_a_shard_needs_is_refused_but_an_id_is_never_checked():
+def test_a_host_that_a_shard_needs_is_refused():
     refused = run(service := cluster(CordonHost=UNSAFE), "node cordon cache-3")
 
     assert (refused.exit_code, "b is cordoned" in refused.stderr, changes_at(service)) == (3, True, [])
-    assert run(service, "node cordon 3").exit_code == 0
 
 
 @pytest.mark.usefixtures("overviews")

@@ -28,11 +28,11 @@ def ask(scripted, *words):
 @pytest.mark.parametrize(
     ("words", "asked"),
     [
-        (("cordon", "3"), pb.SetNodeRequest(node=3, cordon_ms=600_000)),
-        (("cordon", "3", "--for", "30s"), pb.SetNodeRequest(node=3, cordon_ms=30_000)),
+        (("cordon", "3"), pb.SetNodeRequest(node=3, cordon_ms=600_000, force=False)),
+        (("cordon", "3", "--for", "30s", "--force"), pb.SetNodeRequest(node=3, cordon_ms=30_000, force=True)),
         (
             ("cordon", "3", "--for", "2h", "--dry-run"),
-            pb.SetNodeRequest(node=3, cordon_ms=7_200_000, dry_run=True),
+            pb.SetNodeRequest(node=3, cordon_ms=7_200_000, force=False, dry_run=True),
         ),
         (("uncordon", "3"), pb.SetNodeRequest(node=3, cordon_ms=0, draining=False)),
         (("drain", "3"), pb.SetNodeRequest(node=3, draining=True)),
