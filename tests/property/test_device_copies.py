@@ -95,11 +95,27 @@ def test_old_points_of_a_copy_give_a_full_sync(other, changes):
         assert place.call("Get").document.version > version + changes
 
 
+def test_copies_of_a_partial_document_tell_its_own_points_from_those_of_a_lost_one():
+    """Only a device with the latter has settings that a full sync would take away."""
+    place = Place()
+    place.set(a=1, b=1)
+    lost = place.call("Sync").point
+    del place.keys[b"d"]
+    place.now_ms += 1000
+    place.set(a=2)
+    own, mixed = place.call("Sync").point, place.call("Sync", since=lost).point
+    for name in ("second", "third"):
+        saved, place = place.get(), Place(name)
+        place.put(saved)
+        place.set(c=name)
+        assert [place.call("Sync", since=point).full for point in (own, lost, mixed)] == [True, False, False]
+
+
 def test_a_copy_under_another_name_takes_no_points_along():
     """Nor do those of the document that it overwrites, which was created in the same millisecond."""
     place = Place()
-    place.set(a=1)
-    place.set("e", a=2)
+    for name, desired in (("d", '{"a":1}'), ("e", '{"a":2}')):
+        place.call("Update", name, desired=desired, replace=True)
     points = [place.call("Sync", name).point for name in "de"]
     place.put(place.get(), "e")
     assert all(place.call("Sync", "e", since=point).full for point in points)

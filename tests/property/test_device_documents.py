@@ -33,7 +33,7 @@ async def history(rng):
         if backups and rng.random() < 0.1:
             stored, line, wanted = rng.choice(backups)
             await (client.put("d", stored) if stored else client.devices.delete("d"))
-        patch, replace = value(rng), rng.random() < 0.15
+        patch, replace = value(rng), rng.random() < 0.15 or not seen  # partial settings keep other fields
         await client.devices.update("d", patch, replace=replace)
         wanted, now = merge({} if replace else wanted, patch), await client.devices.sync("d")
         assert text(seen.setdefault(now.point, wanted)) == text(now.patch) == text(wanted)

@@ -18,6 +18,7 @@ Empty this when a release is recorded.
 """
 
 WITHOUT_LEVEL: Final = {
+    "holdfast.v1.DeviceRecord.former_homes",  # 0.7.0 keeps it unread
     "holdfast_node.v1.RecoverySurvey.program_level",  # a coordinator of 0.7.0 ignores it
     # The node that a client calls converts or obeys these, and never stores them. They are part of the
     # public protocol, which has its own record.

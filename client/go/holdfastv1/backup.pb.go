@@ -186,8 +186,8 @@ type Restore struct {
 	// The namespaces that this restore has already replaced. A late duplicate of StageNamespace does not replace them
 	// again.
 	Replaced []string `protobuf:"bytes,5,rep,name=replaced,proto3" json:"replaced,omitempty"`
-	// With `whole_cluster`: true if access control is enabled only to protect the restore. If EndRestore has
-	// `replace_users`, the backup's own setting applies afterwards.
+	// With `whole_cluster`: true if access control is enabled, and `admin` is the only user until EndRestore. It stays
+	// enabled afterwards, even if the backup has it off.
 	FounderOnly   bool `protobuf:"varint,6,opt,name=founder_only,json=founderOnly,proto3" json:"founder_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -323,6 +323,8 @@ type GetCatalogResponse struct {
 	// With `own_copy`, the version of the catalog's `access` and of `restore`. 0 if the node has no copy, in which case
 	// it reports access control as enabled.
 	AccessVersion uint64 `protobuf:"varint,5,opt,name=access_version,json=accessVersion,proto3" json:"access_version,omitempty"`
+	// The time by the answering node's clock, in ms since 1970.
+	NowMs         uint64 `protobuf:"varint,6,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -388,6 +390,13 @@ func (x *GetCatalogResponse) GetRestore() *Restore {
 func (x *GetCatalogResponse) GetAccessVersion() uint64 {
 	if x != nil {
 		return x.AccessVersion
+	}
+	return 0
+}
+
+func (x *GetCatalogResponse) GetNowMs() uint64 {
+	if x != nil {
+		return x.NowMs
 	}
 	return 0
 }
@@ -468,7 +477,9 @@ type ReadShardResponse struct {
 	// In the first response: true if no quorum has confirmed this state, so acknowledged writes may be missing.
 	Stale bool `protobuf:"varint,7,opt,name=stale,proto3" json:"stale,omitempty"`
 	// In the first response: the memory that the keys take on this node.
-	MemoryBytes   *uint64 `protobuf:"varint,8,opt,name=memory_bytes,json=memoryBytes,proto3,oneof" json:"memory_bytes,omitempty"`
+	MemoryBytes *uint64 `protobuf:"varint,8,opt,name=memory_bytes,json=memoryBytes,proto3,oneof" json:"memory_bytes,omitempty"`
+	// In the first response: how far `stamp_ms` is ahead of this node's clock, in ms.
+	AheadMs       uint64 `protobuf:"varint,9,opt,name=ahead_ms,json=aheadMs,proto3" json:"ahead_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -555,6 +566,13 @@ func (x *ReadShardResponse) GetStale() bool {
 func (x *ReadShardResponse) GetMemoryBytes() uint64 {
 	if x != nil && x.MemoryBytes != nil {
 		return *x.MemoryBytes
+	}
+	return 0
+}
+
+func (x *ReadShardResponse) GetAheadMs() uint64 {
+	if x != nil {
+		return x.AheadMs
 	}
 	return 0
 }
@@ -867,12 +885,16 @@ type WriteRecordsRequest struct {
 	Group uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
 	// The epoch that StageNamespace returned.
 	Epoch uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// At most 1000 records, of 1 MiB plus 64 KiB in total. Each key gets the TTL that it had left at `stamp_ms`.
+	// At most 1000 records, of 1 MiB plus 64 KiB in total. Keys that have expired are left out.
 	Records *Records `protobuf:"bytes,4,opt,name=records,proto3" json:"records,omitempty"`
-	StampMs uint64   `protobuf:"varint,5,opt,name=stamp_ms,json=stampMs,proto3" json:"stamp_ms,omitempty"`
+	// The time from which the records' TTLs count: their image's `stamp_ms`, plus the time that has passed since. If the
+	// node's clock is later, it counts instead, so that no key outlives its expiry time.
+	StampMs uint64 `protobuf:"varint,5,opt,name=stamp_ms,json=stampMs,proto3" json:"stamp_ms,omitempty"`
 	// The revision that all restored keys get, and from which the shard continues. Send 0 and no records to only count
 	// the keys.
-	Revision      uint64 `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision uint64 `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
+	// If true, `stamp_ms` counts however old it is. Keys that have expired since then come back.
+	RestartTtls   bool `protobuf:"varint,7,opt,name=restart_ttls,json=restartTtls,proto3" json:"restart_ttls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -947,6 +969,13 @@ func (x *WriteRecordsRequest) GetRevision() uint64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *WriteRecordsRequest) GetRestartTtls() bool {
+	if x != nil {
+		return x.RestartTtls
+	}
+	return false
 }
 
 type WriteRecordsResponse struct {
@@ -1144,17 +1173,18 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"\breplaced\x18\x05 \x03(\tR\breplaced\x12!\n" +
 	"\ffounder_only\x18\x06 \x01(\bR\vfounderOnly\".\n" +
 	"\x11GetCatalogRequest\x12\x19\n" +
-	"\bown_copy\x18\x01 \x01(\bR\aownCopy\"\xe7\x01\n" +
+	"\bown_copy\x18\x01 \x01(\bR\aownCopy\"\xfe\x01\n" +
 	"\x12GetCatalogResponse\x12.\n" +
 	"\acatalog\x18\x01 \x01(\v2\x14.holdfast.v1.CatalogR\acatalog\x12'\n" +
 	"\x03map\x18\x02 \x01(\v2\x15.holdfast.v1.ShardMapR\x03map\x12!\n" +
 	"\ffirst_groups\x18\x03 \x03(\x04R\vfirstGroups\x12.\n" +
 	"\arestore\x18\x04 \x01(\v2\x14.holdfast.v1.RestoreR\arestore\x12%\n" +
-	"\x0eaccess_version\x18\x05 \x01(\x04R\raccessVersion\"f\n" +
+	"\x0eaccess_version\x18\x05 \x01(\x04R\raccessVersion\x12\x15\n" +
+	"\x06now_ms\x18\x06 \x01(\x04R\x05nowMs\"f\n" +
 	"\x10ReadShardRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12!\n" +
 	"\fload_percent\x18\x02 \x01(\rR\vloadPercent\x12\x19\n" +
-	"\bor_stale\x18\x03 \x01(\bR\aorStale\"\x9d\x02\n" +
+	"\bor_stale\x18\x03 \x01(\bR\aorStale\"\xb8\x02\n" +
 	"\x11ReadShardResponse\x12(\n" +
 	"\x05shard\x18\x01 \x01(\v2\x12.holdfast.v1.ShardR\x05shard\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x1a\n" +
@@ -1163,7 +1193,8 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"\x04keys\x18\x05 \x01(\x04R\x04keys\x12.\n" +
 	"\arecords\x18\x06 \x01(\v2\x14.holdfast.v1.RecordsR\arecords\x12\x14\n" +
 	"\x05stale\x18\a \x01(\bR\x05stale\x12&\n" +
-	"\fmemory_bytes\x18\b \x01(\x04H\x00R\vmemoryBytes\x88\x01\x01B\x0f\n" +
+	"\fmemory_bytes\x18\b \x01(\x04H\x00R\vmemoryBytes\x88\x01\x01\x12\x19\n" +
+	"\bahead_ms\x18\t \x01(\x04R\aaheadMsB\x0f\n" +
 	"\r_memory_bytes\"/\n" +
 	"\x13RecordBackupRequest\x12\x18\n" +
 	"\apartial\x18\x01 \x01(\bR\apartial\"\x16\n" +
@@ -1183,14 +1214,15 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"\vshard_bytes\x18\x04 \x03(\x04R\n" +
 	"shardBytes\".\n" +
 	"\x16StageNamespaceResponse\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\"\xb8\x01\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\"\xdb\x01\n" +
 	"\x13WriteRecordsRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12.\n" +
 	"\arecords\x18\x04 \x01(\v2\x14.holdfast.v1.RecordsR\arecords\x12\x19\n" +
 	"\bstamp_ms\x18\x05 \x01(\x04R\astampMs\x12\x1a\n" +
-	"\brevision\x18\x06 \x01(\x04R\brevision\"*\n" +
+	"\brevision\x18\x06 \x01(\x04R\brevision\x12!\n" +
+	"\frestart_ttls\x18\a \x01(\bR\vrestartTtls\"*\n" +
 	"\x14WriteRecordsResponse\x12\x12\n" +
 	"\x04keys\x18\x01 \x01(\x04R\x04keys\"\xa8\x01\n" +
 	"\x11EndRestoreRequest\x12\x0e\n" +

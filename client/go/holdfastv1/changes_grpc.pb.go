@@ -44,7 +44,7 @@ const (
 //   - CONDITION_FAILED with the field "reader": you have lost the reader lease for this receipt, and another reader may
 //     have applied later changes.
 //   - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or does not match `consumer_id`. You may have missed
-//     changes.
+//     changes. A consumer whose queue a restore or recovery has lost gets this too, until you raise its `copy_number`.
 //   - BAD_TOKEN: the cluster has been recovered since you got `incarnation` or the receipt, and may have lost changes.
 type ChangesClient interface {
 	// Returns one page of the changes that are queued for a consumer.
@@ -117,7 +117,7 @@ func (c *changesClient) Wait(ctx context.Context, in *ChangesWaitRequest, opts .
 //   - CONDITION_FAILED with the field "reader": you have lost the reader lease for this receipt, and another reader may
 //     have applied later changes.
 //   - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or does not match `consumer_id`. You may have missed
-//     changes.
+//     changes. A consumer whose queue a restore or recovery has lost gets this too, until you raise its `copy_number`.
 //   - BAD_TOKEN: the cluster has been recovered since you got `incarnation` or the receipt, and may have lost changes.
 type ChangesServer interface {
 	// Returns one page of the changes that are queued for a consumer.

@@ -69,7 +69,10 @@ type DeviceRecord struct {
 	// Present if the latest row had no settings: whether it stands for a deleted row. See rows.py.
 	RowDeleted *bool `protobuf:"varint,26,opt,name=row_deleted,json=rowDeleted,proto3,oneof" json:"row_deleted,omitempty"`
 	// The latest row brought labels, so they were equal to the row's at `row_revision`.
-	RowHasLabels  bool `protobuf:"varint,27,opt,name=row_has_labels,json=rowHasLabels,proto3" json:"row_has_labels,omitempty"`
+	RowHasLabels bool `protobuf:"varint,27,opt,name=row_has_labels,json=rowHasLabels,proto3" json:"row_has_labels,omitempty"`
+	// With `is_partial`: the latest homes from which the document was copied. A device that has a plain point from one of
+	// them has no other settings than the document's.
+	FormerHomes   []uint32 `protobuf:"fixed32,28,rep,packed,name=former_homes,json=formerHomes,proto3" json:"former_homes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -263,6 +266,13 @@ func (x *DeviceRecord) GetRowHasLabels() bool {
 		return x.RowHasLabels
 	}
 	return false
+}
+
+func (x *DeviceRecord) GetFormerHomes() []uint32 {
+	if x != nil {
+		return x.FormerHomes
+	}
+	return nil
 }
 
 // What a node asks of a shard in Scan.device_search. ScanPage.device_tally is then a DevicesCountResponse.
@@ -1136,7 +1146,7 @@ var File_holdfast_v1_device_record_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
-	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xb2\x16\n" +
+	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xd5\x16\n" +
 	"\fDeviceRecord\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x1e\n" +
@@ -1169,7 +1179,8 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"staysPlain\x12$\n" +
 	"\vrow_deleted\x18\x1a \x01(\bH\x03R\n" +
 	"rowDeleted\x88\x01\x01\x12$\n" +
-	"\x0erow_has_labels\x18\x1b \x01(\bR\frowHasLabels\x1a\x9e\x01\n" +
+	"\x0erow_has_labels\x18\x1b \x01(\bR\frowHasLabels\x12!\n" +
+	"\fformer_homes\x18\x1c \x03(\aR\vformerHomes\x1a\x9e\x01\n" +
 	"\aSection\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\tR\adeleted\x12\x16\n" +

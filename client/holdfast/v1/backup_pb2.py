@@ -17,7 +17,7 @@ from holdfast.v1 import placement_pb2 as holdfast_dot_v1_dot_placement__pb2
 from holdfast.v1 import types_pb2 as holdfast_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18holdfast/v1/backup.proto\x12\x0bholdfast.v1\x1a\x17holdfast/v1/cache.proto\x1a\x1bholdfast/v1/placement.proto\x1a\x17holdfast/v1/types.proto\"\x97\x02\n\x07\x43\x61talog\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12*\n\nnamespaces\x18\x03 \x03(\x0b\x32\x16.holdfast.v1.Namespace\x12\'\n\x08planning\x18\x04 \x01(\x0b\x32\x15.holdfast.v1.Planning\x12\x30\n\x06\x61\x63\x63\x65ss\x18\x05 \x03(\x0b\x32 .holdfast.v1.Catalog.AccessEntry\x12\x16\n\x0e\x61\x63\x63\x65ss_enabled\x18\x06 \x01(\x08\x12\x15\n\rfeature_level\x18\x07 \x01(\r\x1a-\n\x0b\x41\x63\x63\x65ssEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\"*\n\x07Records\x12\x0e\n\x06places\x18\x01 \x03(\x0c\x12\x0f\n\x07records\x18\x02 \x03(\x0c\"x\n\x07Restore\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x12\n\nnamespaces\x18\x02 \x03(\t\x12\x0e\n\x06staged\x18\x03 \x03(\t\x12\x15\n\rwhole_cluster\x18\x04 \x01(\x08\x12\x10\n\x08replaced\x18\x05 \x03(\t\x12\x14\n\x0c\x66ounder_only\x18\x06 \x01(\x08\"%\n\x11GetCatalogRequest\x12\x10\n\x08own_copy\x18\x01 \x01(\x08\"\xb4\x01\n\x12GetCatalogResponse\x12%\n\x07\x63\x61talog\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Catalog\x12\"\n\x03map\x18\x02 \x01(\x0b\x32\x15.holdfast.v1.ShardMap\x12\x14\n\x0c\x66irst_groups\x18\x03 \x03(\x04\x12%\n\x07restore\x18\x04 \x01(\x0b\x32\x14.holdfast.v1.Restore\x12\x16\n\x0e\x61\x63\x63\x65ss_version\x18\x05 \x01(\x04\"I\n\x10ReadShardRequest\x12\r\n\x05group\x18\x01 \x01(\x04\x12\x14\n\x0cload_percent\x18\x02 \x01(\r\x12\x10\n\x08or_stale\x18\x03 \x01(\x08\"\xd9\x01\n\x11ReadShardResponse\x12!\n\x05shard\x18\x01 \x01(\x0b\x32\x12.holdfast.v1.Shard\x12\r\n\x05index\x18\x02 \x01(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\x10\n\x08stamp_ms\x18\x04 \x01(\x04\x12\x0c\n\x04keys\x18\x05 \x01(\x04\x12%\n\x07records\x18\x06 \x01(\x0b\x32\x14.holdfast.v1.Records\x12\r\n\x05stale\x18\x07 \x01(\x08\x12\x19\n\x0cmemory_bytes\x18\x08 \x01(\x04H\x00\x88\x01\x01\x42\x0f\n\r_memory_bytes\"&\n\x13RecordBackupRequest\x12\x0f\n\x07partial\x18\x01 \x01(\x08\"\x16\n\x14RecordBackupResponse\"M\n\x13\x42\x65ginRestoreRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x12\n\nnamespaces\x18\x02 \x03(\t\x12\x16\n\x0e\x61\x63\x63\x65ss_enabled\x18\x03 \x01(\x08\"=\n\x14\x42\x65ginRestoreResponse\x12%\n\x07restore\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Restore\"q\n\x15StageNamespaceRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12)\n\tnamespace\x18\x02 \x01(\x0b\x32\x16.holdfast.v1.Namespace\x12\x0c\n\x04\x63uts\x18\x03 \x03(\x0c\x12\x13\n\x0bshard_bytes\x18\x04 \x03(\x04\"\'\n\x16StageNamespaceResponse\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\"\x8a\x01\n\x13WriteRecordsRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\r\n\x05group\x18\x02 \x01(\x04\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12%\n\x07records\x18\x04 \x01(\x0b\x32\x14.holdfast.v1.Records\x12\x10\n\x08stamp_ms\x18\x05 \x01(\x04\x12\x10\n\x08revision\x18\x06 \x01(\x04\"$\n\x14WriteRecordsResponse\x12\x0c\n\x04keys\x18\x01 \x01(\x04\"}\n\x11\x45ndRestoreRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12%\n\x07\x63\x61talog\x18\x02 \x01(\x0b\x32\x14.holdfast.v1.Catalog\x12\r\n\x05\x61\x62ort\x18\x03 \x01(\x08\x12\x0f\n\x07\x65mptied\x18\x04 \x03(\t\x12\x15\n\rreplace_users\x18\x05 \x01(\x08\"\x14\n\x12\x45ndRestoreResponse2\xce\x04\n\x06\x42\x61\x63kup\x12M\n\nGetCatalog\x12\x1e.holdfast.v1.GetCatalogRequest\x1a\x1f.holdfast.v1.GetCatalogResponse\x12L\n\tReadShard\x12\x1d.holdfast.v1.ReadShardRequest\x1a\x1e.holdfast.v1.ReadShardResponse0\x01\x12S\n\x0cRecordBackup\x12 .holdfast.v1.RecordBackupRequest\x1a!.holdfast.v1.RecordBackupResponse\x12S\n\x0c\x42\x65ginRestore\x12 .holdfast.v1.BeginRestoreRequest\x1a!.holdfast.v1.BeginRestoreResponse\x12Y\n\x0eStageNamespace\x12\".holdfast.v1.StageNamespaceRequest\x1a#.holdfast.v1.StageNamespaceResponse\x12S\n\x0cWriteRecords\x12 .holdfast.v1.WriteRecordsRequest\x1a!.holdfast.v1.WriteRecordsResponse\x12M\n\nEndRestore\x12\x1e.holdfast.v1.EndRestoreRequest\x1a\x1f.holdfast.v1.EndRestoreResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18holdfast/v1/backup.proto\x12\x0bholdfast.v1\x1a\x17holdfast/v1/cache.proto\x1a\x1bholdfast/v1/placement.proto\x1a\x17holdfast/v1/types.proto\"\x97\x02\n\x07\x43\x61talog\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12*\n\nnamespaces\x18\x03 \x03(\x0b\x32\x16.holdfast.v1.Namespace\x12\'\n\x08planning\x18\x04 \x01(\x0b\x32\x15.holdfast.v1.Planning\x12\x30\n\x06\x61\x63\x63\x65ss\x18\x05 \x03(\x0b\x32 .holdfast.v1.Catalog.AccessEntry\x12\x16\n\x0e\x61\x63\x63\x65ss_enabled\x18\x06 \x01(\x08\x12\x15\n\rfeature_level\x18\x07 \x01(\r\x1a-\n\x0b\x41\x63\x63\x65ssEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\"*\n\x07Records\x12\x0e\n\x06places\x18\x01 \x03(\x0c\x12\x0f\n\x07records\x18\x02 \x03(\x0c\"x\n\x07Restore\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x12\n\nnamespaces\x18\x02 \x03(\t\x12\x0e\n\x06staged\x18\x03 \x03(\t\x12\x15\n\rwhole_cluster\x18\x04 \x01(\x08\x12\x10\n\x08replaced\x18\x05 \x03(\t\x12\x14\n\x0c\x66ounder_only\x18\x06 \x01(\x08\"%\n\x11GetCatalogRequest\x12\x10\n\x08own_copy\x18\x01 \x01(\x08\"\xc4\x01\n\x12GetCatalogResponse\x12%\n\x07\x63\x61talog\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Catalog\x12\"\n\x03map\x18\x02 \x01(\x0b\x32\x15.holdfast.v1.ShardMap\x12\x14\n\x0c\x66irst_groups\x18\x03 \x03(\x04\x12%\n\x07restore\x18\x04 \x01(\x0b\x32\x14.holdfast.v1.Restore\x12\x16\n\x0e\x61\x63\x63\x65ss_version\x18\x05 \x01(\x04\x12\x0e\n\x06now_ms\x18\x06 \x01(\x04\"I\n\x10ReadShardRequest\x12\r\n\x05group\x18\x01 \x01(\x04\x12\x14\n\x0cload_percent\x18\x02 \x01(\r\x12\x10\n\x08or_stale\x18\x03 \x01(\x08\"\xeb\x01\n\x11ReadShardResponse\x12!\n\x05shard\x18\x01 \x01(\x0b\x32\x12.holdfast.v1.Shard\x12\r\n\x05index\x18\x02 \x01(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\x10\n\x08stamp_ms\x18\x04 \x01(\x04\x12\x0c\n\x04keys\x18\x05 \x01(\x04\x12%\n\x07records\x18\x06 \x01(\x0b\x32\x14.holdfast.v1.Records\x12\r\n\x05stale\x18\x07 \x01(\x08\x12\x19\n\x0cmemory_bytes\x18\x08 \x01(\x04H\x00\x88\x01\x01\x12\x10\n\x08\x61head_ms\x18\t \x01(\x04\x42\x0f\n\r_memory_bytes\"&\n\x13RecordBackupRequest\x12\x0f\n\x07partial\x18\x01 \x01(\x08\"\x16\n\x14RecordBackupResponse\"M\n\x13\x42\x65ginRestoreRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x12\n\nnamespaces\x18\x02 \x03(\t\x12\x16\n\x0e\x61\x63\x63\x65ss_enabled\x18\x03 \x01(\x08\"=\n\x14\x42\x65ginRestoreResponse\x12%\n\x07restore\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Restore\"q\n\x15StageNamespaceRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12)\n\tnamespace\x18\x02 \x01(\x0b\x32\x16.holdfast.v1.Namespace\x12\x0c\n\x04\x63uts\x18\x03 \x03(\x0c\x12\x13\n\x0bshard_bytes\x18\x04 \x03(\x04\"\'\n\x16StageNamespaceResponse\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\"\xa0\x01\n\x13WriteRecordsRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\r\n\x05group\x18\x02 \x01(\x04\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12%\n\x07records\x18\x04 \x01(\x0b\x32\x14.holdfast.v1.Records\x12\x10\n\x08stamp_ms\x18\x05 \x01(\x04\x12\x10\n\x08revision\x18\x06 \x01(\x04\x12\x14\n\x0crestart_ttls\x18\x07 \x01(\x08\"$\n\x14WriteRecordsResponse\x12\x0c\n\x04keys\x18\x01 \x01(\x04\"}\n\x11\x45ndRestoreRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12%\n\x07\x63\x61talog\x18\x02 \x01(\x0b\x32\x14.holdfast.v1.Catalog\x12\r\n\x05\x61\x62ort\x18\x03 \x01(\x08\x12\x0f\n\x07\x65mptied\x18\x04 \x03(\t\x12\x15\n\rreplace_users\x18\x05 \x01(\x08\"\x14\n\x12\x45ndRestoreResponse2\xce\x04\n\x06\x42\x61\x63kup\x12M\n\nGetCatalog\x12\x1e.holdfast.v1.GetCatalogRequest\x1a\x1f.holdfast.v1.GetCatalogResponse\x12L\n\tReadShard\x12\x1d.holdfast.v1.ReadShardRequest\x1a\x1e.holdfast.v1.ReadShardResponse0\x01\x12S\n\x0cRecordBackup\x12 .holdfast.v1.RecordBackupRequest\x1a!.holdfast.v1.RecordBackupResponse\x12S\n\x0c\x42\x65ginRestore\x12 .holdfast.v1.BeginRestoreRequest\x1a!.holdfast.v1.BeginRestoreResponse\x12Y\n\x0eStageNamespace\x12\".holdfast.v1.StageNamespaceRequest\x1a#.holdfast.v1.StageNamespaceResponse\x12S\n\x0cWriteRecords\x12 .holdfast.v1.WriteRecordsRequest\x1a!.holdfast.v1.WriteRecordsResponse\x12M\n\nEndRestore\x12\x1e.holdfast.v1.EndRestoreRequest\x1a\x1f.holdfast.v1.EndRestoreResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,31 +38,31 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GETCATALOGREQUEST']._serialized_start=568
   _globals['_GETCATALOGREQUEST']._serialized_end=605
   _globals['_GETCATALOGRESPONSE']._serialized_start=608
-  _globals['_GETCATALOGRESPONSE']._serialized_end=788
-  _globals['_READSHARDREQUEST']._serialized_start=790
-  _globals['_READSHARDREQUEST']._serialized_end=863
-  _globals['_READSHARDRESPONSE']._serialized_start=866
-  _globals['_READSHARDRESPONSE']._serialized_end=1083
-  _globals['_RECORDBACKUPREQUEST']._serialized_start=1085
-  _globals['_RECORDBACKUPREQUEST']._serialized_end=1123
-  _globals['_RECORDBACKUPRESPONSE']._serialized_start=1125
-  _globals['_RECORDBACKUPRESPONSE']._serialized_end=1147
-  _globals['_BEGINRESTOREREQUEST']._serialized_start=1149
-  _globals['_BEGINRESTOREREQUEST']._serialized_end=1226
-  _globals['_BEGINRESTORERESPONSE']._serialized_start=1228
-  _globals['_BEGINRESTORERESPONSE']._serialized_end=1289
-  _globals['_STAGENAMESPACEREQUEST']._serialized_start=1291
-  _globals['_STAGENAMESPACEREQUEST']._serialized_end=1404
-  _globals['_STAGENAMESPACERESPONSE']._serialized_start=1406
-  _globals['_STAGENAMESPACERESPONSE']._serialized_end=1445
-  _globals['_WRITERECORDSREQUEST']._serialized_start=1448
-  _globals['_WRITERECORDSREQUEST']._serialized_end=1586
-  _globals['_WRITERECORDSRESPONSE']._serialized_start=1588
-  _globals['_WRITERECORDSRESPONSE']._serialized_end=1624
-  _globals['_ENDRESTOREREQUEST']._serialized_start=1626
-  _globals['_ENDRESTOREREQUEST']._serialized_end=1751
-  _globals['_ENDRESTORERESPONSE']._serialized_start=1753
-  _globals['_ENDRESTORERESPONSE']._serialized_end=1773
-  _globals['_BACKUP']._serialized_start=1776
-  _globals['_BACKUP']._serialized_end=2366
+  _globals['_GETCATALOGRESPONSE']._serialized_end=804
+  _globals['_READSHARDREQUEST']._serialized_start=806
+  _globals['_READSHARDREQUEST']._serialized_end=879
+  _globals['_READSHARDRESPONSE']._serialized_start=882
+  _globals['_READSHARDRESPONSE']._serialized_end=1117
+  _globals['_RECORDBACKUPREQUEST']._serialized_start=1119
+  _globals['_RECORDBACKUPREQUEST']._serialized_end=1157
+  _globals['_RECORDBACKUPRESPONSE']._serialized_start=1159
+  _globals['_RECORDBACKUPRESPONSE']._serialized_end=1181
+  _globals['_BEGINRESTOREREQUEST']._serialized_start=1183
+  _globals['_BEGINRESTOREREQUEST']._serialized_end=1260
+  _globals['_BEGINRESTORERESPONSE']._serialized_start=1262
+  _globals['_BEGINRESTORERESPONSE']._serialized_end=1323
+  _globals['_STAGENAMESPACEREQUEST']._serialized_start=1325
+  _globals['_STAGENAMESPACEREQUEST']._serialized_end=1438
+  _globals['_STAGENAMESPACERESPONSE']._serialized_start=1440
+  _globals['_STAGENAMESPACERESPONSE']._serialized_end=1479
+  _globals['_WRITERECORDSREQUEST']._serialized_start=1482
+  _globals['_WRITERECORDSREQUEST']._serialized_end=1642
+  _globals['_WRITERECORDSRESPONSE']._serialized_start=1644
+  _globals['_WRITERECORDSRESPONSE']._serialized_end=1680
+  _globals['_ENDRESTOREREQUEST']._serialized_start=1682
+  _globals['_ENDRESTOREREQUEST']._serialized_end=1807
+  _globals['_ENDRESTORERESPONSE']._serialized_start=1809
+  _globals['_ENDRESTORERESPONSE']._serialized_end=1829
+  _globals['_BACKUP']._serialized_start=1832
+  _globals['_BACKUP']._serialized_end=2422
 # @@protoc_insertion_point(module_scope)

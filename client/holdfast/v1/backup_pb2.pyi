@@ -133,8 +133,8 @@ class Restore(_message.Message):
     whole_cluster: _builtins.bool
     """True if the cluster was started with --restore, and has not served clients yet."""
     founder_only: _builtins.bool
-    """With `whole_cluster`: true if access control is enabled only to protect the restore. If EndRestore has
-    `replace_users`, the backup's own setting applies afterwards.
+    """With `whole_cluster`: true if access control is enabled, and `admin` is the only user until EndRestore. It stays
+    enabled afterwards, even if the backup has it off.
     """
     @_builtins.property
     def namespaces(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
@@ -197,10 +197,13 @@ class GetCatalogResponse(_message.Message):
     FIRST_GROUPS_FIELD_NUMBER: _builtins.int
     RESTORE_FIELD_NUMBER: _builtins.int
     ACCESS_VERSION_FIELD_NUMBER: _builtins.int
+    NOW_MS_FIELD_NUMBER: _builtins.int
     access_version: _builtins.int
     """With `own_copy`, the version of the catalog's `access` and of `restore`. 0 if the node has no copy, in which case
     it reports access control as enabled.
     """
+    now_ms: _builtins.int
+    """The time by the answering node's clock, in ms since 1970."""
     @_builtins.property
     def catalog(self) -> Global___Catalog: ...
     @_builtins.property
@@ -223,10 +226,11 @@ class GetCatalogResponse(_message.Message):
         first_groups: _abc.Iterable[_builtins.int] | None = ...,
         restore: Global___Restore | None = ...,
         access_version: _builtins.int = ...,
+        now_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["catalog", b"catalog", "map", b"map", "restore", b"restore"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_version", b"access_version", "catalog", b"catalog", "first_groups", b"first_groups", "map", b"map", "restore", b"restore"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_version", b"access_version", "catalog", b"catalog", "first_groups", b"first_groups", "map", b"map", "now_ms", b"now_ms", "restore", b"restore"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -271,6 +275,7 @@ class ReadShardResponse(_message.Message):
     RECORDS_FIELD_NUMBER: _builtins.int
     STALE_FIELD_NUMBER: _builtins.int
     MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    AHEAD_MS_FIELD_NUMBER: _builtins.int
     index: _builtins.int
     revision: _builtins.int
     stamp_ms: _builtins.int
@@ -279,6 +284,8 @@ class ReadShardResponse(_message.Message):
     """In the first response: true if no quorum has confirmed this state, so acknowledged writes may be missing."""
     memory_bytes: _builtins.int
     """In the first response: the memory that the keys take on this node."""
+    ahead_ms: _builtins.int
+    """In the first response: how far `stamp_ms` is ahead of this node's clock, in ms."""
     @_builtins.property
     def shard(self) -> _types_pb2.Shard:
         """The first response has no `records`. It gives the shard, the log index, the shard's revision and time at that index,
@@ -300,10 +307,11 @@ class ReadShardResponse(_message.Message):
         records: Global___Records | None = ...,
         stale: _builtins.bool = ...,
         memory_bytes: _builtins.int | None = ...,
+        ahead_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_memory_bytes", b"_memory_bytes", "memory_bytes", b"memory_bytes", "records", b"records", "shard", b"shard"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_memory_bytes", b"_memory_bytes", "index", b"index", "keys", b"keys", "memory_bytes", b"memory_bytes", "records", b"records", "revision", b"revision", "shard", b"shard", "stale", b"stale", "stamp_ms", b"stamp_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_memory_bytes", b"_memory_bytes", "ahead_ms", b"ahead_ms", "index", b"index", "keys", b"keys", "memory_bytes", b"memory_bytes", "records", b"records", "revision", b"revision", "shard", b"shard", "stale", b"stale", "stamp_ms", b"stamp_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__memory_bytes: _TypeAlias = _typing.Literal["memory_bytes"]  # noqa: Y015
     _WhichOneofArgType__memory_bytes: _TypeAlias = _typing.Literal["_memory_bytes", b"_memory_bytes"]  # noqa: Y015
@@ -459,18 +467,24 @@ class WriteRecordsRequest(_message.Message):
     RECORDS_FIELD_NUMBER: _builtins.int
     STAMP_MS_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
+    RESTART_TTLS_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     group: _builtins.int
     epoch: _builtins.int
     """The epoch that StageNamespace returned."""
     stamp_ms: _builtins.int
+    """The time from which the records' TTLs count: their image's `stamp_ms`, plus the time that has passed since. If the
+    node's clock is later, it counts instead, so that no key outlives its expiry time.
+    """
     revision: _builtins.int
     """The revision that all restored keys get, and from which the shard continues. Send 0 and no records to only count
     the keys.
     """
+    restart_ttls: _builtins.bool
+    """If true, `stamp_ms` counts however old it is. Keys that have expired since then come back."""
     @_builtins.property
     def records(self) -> Global___Records:
-        """At most 1000 records, of 1 MiB plus 64 KiB in total. Each key gets the TTL that it had left at `stamp_ms`."""
+        """At most 1000 records, of 1 MiB plus 64 KiB in total. Keys that have expired are left out."""
 
     def __init__(
         self,
@@ -481,10 +495,11 @@ class WriteRecordsRequest(_message.Message):
         records: Global___Records | None = ...,
         stamp_ms: _builtins.int = ...,
         revision: _builtins.int = ...,
+        restart_ttls: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["records", b"records"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "group", b"group", "id", b"id", "records", b"records", "revision", b"revision", "stamp_ms", b"stamp_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "group", b"group", "id", b"id", "records", b"records", "restart_ttls", b"restart_ttls", "revision", b"revision", "stamp_ms", b"stamp_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

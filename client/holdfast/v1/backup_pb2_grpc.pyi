@@ -53,7 +53,8 @@ class BackupStub:
     StageNamespace: _grpc.UnaryUnaryMultiCallable[_backup_pb2.StageNamespaceRequest, _backup_pb2.StageNamespaceResponse]
     """Replaces a closed namespace with one that has new, empty shards. You can call any node. It is refused if the
     namespace has keys that did not come from a restore; in that case, end the restore with `abort`. If you restore a
-    namespace under a new name, omit its consumers and its mirror.
+    namespace under a new name, omit its consumers and its mirror. Restored consumers have missed changes, so
+    Changes.Take refuses them until they are resumed. A namespace that has a successor keeps that role.
 
     If the name is unused, any jobs left under it are deleted first, as in CreateNamespace, except jobs that refer to
     this namespace's `home` or to one of its consumers. Permissions that were granted on an earlier namespace with this
@@ -94,7 +95,8 @@ class BackupAsyncStub(BackupStub):
     StageNamespace: _aio.UnaryUnaryMultiCallable[_backup_pb2.StageNamespaceRequest, _backup_pb2.StageNamespaceResponse]  # type: ignore[assignment]
     """Replaces a closed namespace with one that has new, empty shards. You can call any node. It is refused if the
     namespace has keys that did not come from a restore; in that case, end the restore with `abort`. If you restore a
-    namespace under a new name, omit its consumers and its mirror.
+    namespace under a new name, omit its consumers and its mirror. Restored consumers have missed changes, so
+    Changes.Take refuses them until they are resumed. A namespace that has a successor keeps that role.
 
     If the name is unused, any jobs left under it are deleted first, as in CreateNamespace, except jobs that refer to
     this namespace's `home` or to one of its consumers. Permissions that were granted on an earlier namespace with this
@@ -162,7 +164,8 @@ class BackupServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_backup_pb2.StageNamespaceResponse, _abc.Awaitable[_backup_pb2.StageNamespaceResponse]]:
         """Replaces a closed namespace with one that has new, empty shards. You can call any node. It is refused if the
         namespace has keys that did not come from a restore; in that case, end the restore with `abort`. If you restore a
-        namespace under a new name, omit its consumers and its mirror.
+        namespace under a new name, omit its consumers and its mirror. Restored consumers have missed changes, so
+        Changes.Take refuses them until they are resumed. A namespace that has a successor keeps that role.
 
         If the name is unused, any jobs left under it are deleted first, as in CreateNamespace, except jobs that refer to
         this namespace's `home` or to one of its consumers. Permissions that were granted on an earlier namespace with this

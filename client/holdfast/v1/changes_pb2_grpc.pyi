@@ -42,7 +42,7 @@ class ChangesStub:
     - CONDITION_FAILED with the field "reader": you have lost the reader lease for this receipt, and another reader may
       have applied later changes.
     - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or does not match `consumer_id`. You may have missed
-      changes.
+      changes. A consumer whose queue a restore or recovery has lost gets this too, until you raise its `copy_number`.
     - BAD_TOKEN: the cluster has been recovered since you got `incarnation` or the receipt, and may have lost changes.
     """
 
@@ -81,7 +81,7 @@ class ChangesAsyncStub(ChangesStub):
     - CONDITION_FAILED with the field "reader": you have lost the reader lease for this receipt, and another reader may
       have applied later changes.
     - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or does not match `consumer_id`. You may have missed
-      changes.
+      changes. A consumer whose queue a restore or recovery has lost gets this too, until you raise its `copy_number`.
     - BAD_TOKEN: the cluster has been recovered since you got `incarnation` or the receipt, and may have lost changes.
     """
 
@@ -116,7 +116,7 @@ class ChangesServicer(metaclass=_abc_1.ABCMeta):
     - CONDITION_FAILED with the field "reader": you have lost the reader lease for this receipt, and another reader may
       have applied later changes.
     - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or does not match `consumer_id`. You may have missed
-      changes.
+      changes. A consumer whose queue a restore or recovery has lost gets this too, until you raise its `copy_number`.
     - BAD_TOKEN: the cluster has been recovered since you got `incarnation` or the receipt, and may have lost changes.
     """
 

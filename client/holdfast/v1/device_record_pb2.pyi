@@ -414,6 +414,7 @@ class DeviceRecord(_message.Message):
     STAYS_PLAIN_FIELD_NUMBER: _builtins.int
     ROW_DELETED_FIELD_NUMBER: _builtins.int
     ROW_HAS_LABELS_FIELD_NUMBER: _builtins.int
+    FORMER_HOMES_FIELD_NUMBER: _builtins.int
     created_ms: _builtins.int
     heard_ms: _builtins.int
     version: _builtins.int
@@ -468,6 +469,12 @@ class DeviceRecord(_message.Message):
     def intents(self) -> Global___DeviceRecord.Intents:
         """Only in a namespace with a consumer that stores."""
 
+    @_builtins.property
+    def former_homes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """With `is_partial`: the latest homes from which the document was copied. A device that has a plain point from one of
+        them has no other settings than the document's.
+        """
+
     def __init__(
         self,
         *,
@@ -494,10 +501,11 @@ class DeviceRecord(_message.Message):
         stays_plain: _builtins.bool = ...,
         row_deleted: _builtins.bool | None = ...,
         row_has_labels: _builtins.bool = ...,
+        former_homes: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_deleted", b"_row_deleted", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "desired", b"desired", "heard_ms", b"heard_ms", "intents", b"intents", "labels", b"labels", "reported", b"reported", "row_deleted", b"row_deleted", "row_revision", b"row_revision", "row_version", b"row_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_deleted", b"_row_deleted", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "intents", b"intents", "is_partial", b"is_partial", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "row_deleted", b"row_deleted", "row_has_labels", b"row_has_labels", "row_revision", b"row_revision", "row_version", b"row_version", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "stays_plain", b"stays_plain", "unsealed_until", b"unsealed_until", "unsent_revisions", b"unsent_revisions", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_deleted", b"_row_deleted", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "former_homes", b"former_homes", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "intents", b"intents", "is_partial", b"is_partial", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "row_deleted", b"row_deleted", "row_has_labels", b"row_has_labels", "row_revision", b"row_revision", "row_version", b"row_version", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "stays_plain", b"stays_plain", "unsealed_until", b"unsealed_until", "unsent_revisions", b"unsent_revisions", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__heard_ms: _TypeAlias = _typing.Literal["heard_ms"]  # noqa: Y015
     _WhichOneofArgType__heard_ms: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms"]  # noqa: Y015

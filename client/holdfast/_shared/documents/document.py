@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from holdfast._shared.device_prefixes import DEFLATED, PLAIN
 from holdfast._shared.documents import confirmation, intents, layers, marks, patches
-from holdfast._shared.documents.home import Home
+from holdfast._shared.documents.home import Home, sealing_home
 from holdfast._shared.documents.preface import preface_of
 from holdfast._shared.documents.section import TRAIL_MIN, Section
 from holdfast._shared.documents.stored import DEFLATE_BYTES, StoredDocument
@@ -46,6 +46,7 @@ _ISSUED_POINT: Final = re.compile(r"[0-9a-f]{1,16}\.[\w-]{6}~?")
 MIXED: Final = "~"
 """The suffix of a point whose device also has settings from another document."""
 UNSENT_MAX: Final = 16
+FORMER_HOMES_MAX: Final = 4
 VERSION_MAX: Final = 2**32 - 1
 """The highest version.
 
@@ -88,6 +89,8 @@ class Document(StoredDocument):
             self._created_ms = record.created_ms = now_ms
         if home is not None and not self.is_sealed:
             self._adopt(home)
+            if self._is_copy and record.is_partial:
+                self._adopt_partial(home, sealing_home(device, value))
             self._unsealed_until = record.unsealed_until
         self._age_ms = now_ms - self._created_ms
         desired, reported, labels = record.desired, record.reported, record.labels
@@ -120,8 +123,6 @@ class Document(StoredDocument):
         for name in SECTIONS:
             stored = getattr(record, name)
             self._is_copy |= max((0, *stored.revisions, *stored.trail[:1])) >= self.key_revision
-        if record.desired.json:  # a restore must also undo the settings that were added since
-            self._end_partial()
         record.unsealed_until = 0 if self._is_copy else self.key_revision
         self.version = max(1, record.version)
         if not home.is_mirror:
@@ -130,6 +131,16 @@ class Document(StoredDocument):
             unused = _version_at(self.now_ms - record.created_ms, record.first_version)
             self.version = min(unused if unused > self.version else self.version + LEAP, VERSION_MAX)
             self.has_leapt = True
+
+    def _adopt_partial(self, home: Home, former: int | None) -> None:
+        """Keeps what a partial document knew of its device, although its revisions and its home are new."""
+        record = self.record
+        if record.unsent_revisions:
+            self._decoded("desired", record.desired).forget_unsent(record.unsent_revisions)
+            record.ClearField("unsent_revisions")
+        if former is not None and former != home.number and former not in record.former_homes:
+            record.former_homes.append(former)
+            del record.former_homes[:-FORMER_HOMES_MAX]
 
     def count_from(self, version: int) -> None:
         """Advances the version to `version`, for a device that previously had another document."""
@@ -210,8 +221,11 @@ class Document(StoredDocument):
     # ---- sections ----
 
     def section(self, name: str) -> Section:
+        return self._decoded(name, self._stored[name])
+
+    def _decoded(self, name: str, stored: DeviceRecord.Section) -> Section:
         try:
-            return Section(name, self._stored[name], self._created_ms)
+            return Section(name, stored, self._created_ms)
         except (ValueError, TypeError, LookupError, AttributeError, StopIteration, RecursionError):
             raise self.foreign() from None
 
@@ -297,12 +311,10 @@ class Document(StoredDocument):
         if not self._stored["desired"].json:
             self._stored["desired"].json, self.must_be_stored = "{}", True
         if self.record.is_partial:
-            self._end_partial()
+            self.record.is_partial = False
+            self.record.ClearField("unsent_revisions")
+            self.record.ClearField("former_homes")
             self.must_be_stored = True
-
-    def _end_partial(self) -> None:
-        self.record.is_partial = False
-        self.record.ClearField("unsent_revisions")
 
     def record_unsent(self) -> None:
         """Records that this write changes `desired` only to take back values that the device never got."""
@@ -400,9 +412,13 @@ class Document(StoredDocument):
         """Returns whether a device's resume point shows that it has settings from another document."""
         if not _ISSUED_POINT.fullmatch(since):
             return False
-        twin = copy.copy(self)
-        twin._is_withheld = not self._is_withheld
-        return since.partition(".")[2] not in [it.point("desired").partition(".")[2] for it in (self, twin)]
+        twin, tag = copy.copy(self), since.partition(".")[2]
+        for home in (self._home, *map(Home, self.record.former_homes)):
+            for is_withheld in (False, True):
+                twin._home, twin._is_withheld = home, is_withheld
+                if twin.point("desired").partition(".")[2] == tag:
+                    return False
+        return True
 
     def _overlay(self, since: str, point: str) -> dict[str, Any]:
         """Returns the changes to `desired` since a resume point as a patch, never as a full replacement.

@@ -43,6 +43,14 @@ class Home(NamedTuple):
         return SEAL.pack(SEAL_TAG, self.number ^ zlib.crc32(device.encode()), key_revision & LOW_BITS)
 
 
+def sealing_home(device: str, value: bytes) -> int | None:
+    """Returns the number of the home that has sealed a device's value, or None if it has no seal."""
+    if len(value) < SEAL.size:
+        return None
+    tag, mixed, _ = SEAL.unpack_from(value, len(value) - SEAL.size)
+    return mixed ^ zlib.crc32(device.encode()) if tag == SEAL_TAG else None
+
+
 @lru_cache(maxsize=4096)
 def home_of(
     namespace: str, namespace_home: int, incarnation: int, is_stored: bool = False, is_plain: bool = False

@@ -205,13 +205,24 @@ class Section:
         its own values.
         """
         first = bisect_right(self._revisions, revision) if revision in self._trail else 0
-        steps = pairwise([*self._revisions[-1:], *self._trail])
-        skipped = {later for later, earlier in steps if earlier in unsent}
+        skipped = self._revisions_after(unsent)
         patch = _stamped_from(first, self._tree, self.values)
         for path, index in self._deleted.items():
             if index >= first and self._revisions[index] not in skipped and self._missing_part(path):
                 patches.put(patch, self._missing_part(path), None)
         return patch
+
+    def forget_unsent(self, unsent: Collection[int]) -> None:
+        """Drops the deletions that `overlay_since` skips for `unsent`."""
+        skipped = self._revisions_after(unsent)
+        self._deleted = {path: at for path, at in self._deleted.items() if self._revisions[at] not in skipped}
+        self._stored.deleted = patches.dumps(list(self._deleted)) if self._deleted else ""
+        self._stored.stamps[:] = [*_indexes(self._tree), *self._deleted.values()]
+
+    def _revisions_after(self, revisions: Collection[int]) -> set[int]:
+        """Returns the revisions of the changes that came next after each of these."""
+        steps = pairwise([*self._revisions[-1:], *self._trail])
+        return {later for later, earlier in steps if earlier in revisions}
 
     def _missing_part(self, path: Path) -> Path:
         """Returns the shortest missing prefix of a deleted path, or () if a newer value has replaced it."""

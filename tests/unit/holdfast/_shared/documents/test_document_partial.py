@@ -36,6 +36,10 @@ class Lamp:
     def delete(self, **conditions):
         return self.run(self.client.devices.delete("d", **conditions))
 
+    def copy(self):
+        """Writes the document's bytes back, as a restore, a mirror or `load` does."""
+        self.run(self.client.put("d", self.run(self.client.get("d")).value))
+
     def edit(self, step):
         def apply(document, _attempt):
             step(document)
@@ -65,7 +69,6 @@ ENDINGS = {
     "row": lambda lamp: lamp.update({"a": 2}, row_version=1),
     "import": lambda lamp: lamp.import_({"a": 2}),
     "delete": lambda lamp: (lamp.delete(), lamp.update({"a": 2})),
-    "restore": lambda lamp: lamp.run(lamp.client.put("d", lamp.run(lamp.client.get("d")).value)),
 }
 
 
@@ -80,6 +83,18 @@ def test_a_patch_keeps_the_other_settings_until_all_are_given(lamp, ending, sync
 
     ENDINGS[ending](lamp)
     assert lamp.sync() == {"a": 2}
+
+
+@pytest.mark.parametrize("syncs_first", [False, True])
+def test_a_copy_of_partial_settings_is_partial(lamp, syncs_first):
+    lamp.update({"a": 2})
+    if syncs_first:
+        lamp.sync()
+    lamp.copy()
+    assert lamp.sync() == {"a": 2, "b": 1}
+
+    lamp.update({"a": 3}, replace=True)
+    assert lamp.sync() == {"a": 3}
 
 
 def test_later_patches_and_deletions_arrive_one_by_one(lamp):
@@ -118,7 +133,8 @@ def test_a_rollout_and_its_undo_touch_only_their_setting(lamp):
 
 
 @pytest.mark.parametrize("earlier", [{}, {"c": 1}])
-def test_a_rollout_that_was_never_sent_clears_nothing(lamp, earlier):
+@pytest.mark.parametrize("is_copied", [False, True])
+def test_a_rollout_that_was_never_sent_clears_nothing(lamp, earlier, is_copied):
     lamp.update(earlier)
     change = roll_out(lamp)
     document = lamp.run(read_document(lamp.store, "d"))
@@ -127,6 +143,8 @@ def test_a_rollout_that_was_never_sent_clears_nothing(lamp, earlier):
     assert (json.loads(withheld["patch"]), "full" in withheld) == (earlier, False)
 
     lamp.edit(lambda document: change.take_back(document, 2))
+    if is_copied:
+        lamp.copy()
     assert lamp.sync() == {"a": 1, "b": 1} | earlier
 
 
