@@ -54,7 +54,8 @@ class Setup:
         self.run("namespace", "create", "fleet", "--hashed", "--noevict", "--shards", "auto")
 
     def follow(self):
-        self.run("follow", "create", "lamps", "-n", "fleet", "--devices", "--label", "site", "--install")
+        columns = "--column", "brightness,mode,net", "--label", "site"
+        self.run("follow", "create", "lamps", "-n", "fleet", "--devices", *columns, "--install")
 
 
 def connect(url, kind=psycopg.Connection):

@@ -71,7 +71,10 @@ def create_table(site: Site, figures: Figures) -> None:
 
 
 def fill(site: Site, _figures: Figures) -> None:
-    site.command(f"follow create lamps --devices --label site,model --install -n {NAMESPACE}")
+    columns = "account,display_name,firmware,mode,brightness,volume,target_celsius,child_lock"
+    columns += ",report_interval_s,wifi,quiet_hours,log_level,changed_at,time_zone"
+    mapping = f"--column {columns} --label site,model"
+    site.command(f"follow create lamps --devices {mapping} --install -n {NAMESPACE}")
 
 
 def start_groups(site: Site, figures: Figures) -> None:

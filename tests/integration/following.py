@@ -86,14 +86,14 @@ class Followed:
         assert done.exit_code == status, done.output
         return done
 
-    def create(self, options="--devices --install", status=0):
+    def create(self, options="--devices --column level --install", status=0):
         return self(f"follow create JOB --to {self.destination} {options}", status)
 
     def begin(self, count=3, options=""):
         """Follows a table with the lamps l0, l1 and so on."""
         rows = ", ".join(f"('l{number}', {number}, 'oslo')" for number in range(count))
         self.sql(LAMPS, f"INSERT INTO T VALUES {rows}")
-        self.create(f"--devices --label site --install {options}")
+        self.create(f"--devices --column level --label site --install {options}")
 
     @contextmanager
     def own_worker(self):

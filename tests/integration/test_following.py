@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+import re
 import shlex
 import shutil
 from pathlib import Path
@@ -12,6 +13,7 @@ from pathlib import Path
 import holdfast
 import psycopg
 import pytest
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.jobs.tables import Comparison
 from holdfast.patterns import BlockingCached
 from holdfast.v1.devices_pb2 import DeviceRow, DevicesUpdateRequest, DevicesUpdateResponse
@@ -59,6 +61,10 @@ def table(request, cluster, urls):
 def update(table, **fields) -> DevicesUpdateResponse:
     with table.cluster.nodes[1].channel() as channel:
         return DevicesStub(channel).Update(DevicesUpdateRequest(namespace=table.name, **fields), timeout=30)
+
+
+def printed_command(message):
+    return re.search("`holdfast (.*)`", message)[1]
 
 
 def metric(table, name):
@@ -133,7 +139,7 @@ def test_a_row_gives_the_same_document_as_in_warm(table):
         f"CREATE TABLE T (id char(8) PRIMARY KEY, {columns})",
         """INSERT INTO T VALUES ('l0', 5.00, 0.1, true, '{"x": [{"y": null}]}', '{1,2}', 'ab', 'oslo', 1)""",
     )
-    table.create("--devices --label site --install")
+    table.create("--devices --column n,f,b,j,a,c --label site --install")
     query = f'SELECT id, row_version, n, f, b, j, a, c, site AS "labels/site" FROM {table.name}'
     other = f"{table.name}-warm"
     invoke(table.cluster, f"namespace create {other} --noevict")
@@ -150,7 +156,7 @@ def test_types_that_json_lacks_become_text(table):
         "INSERT INTO T VALUES ('A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11',"
         " '2027-01-02 04:00+01', 'infinity', '90s', '::1')",
     )
-    table.create("--devices --install --prefix lamp-")
+    table.create("--devices --column at,day,span,ip --install --prefix lamp-")
     values = {"at": "2027-01-02T03:00:00+00:00", "day": "infinity", "span": "PT1M30S", "ip": "::1"}
     assert table.settings() == {"lamp-a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11": values}
 
@@ -173,17 +179,97 @@ def test_columns_can_be_chosen_nested_and_whole_sections(table):
 
 
 @both
-def test_a_new_column_reaches_all_devices_although_no_trigger_fires(table):
-    table.begin()
-    table.sql("ALTER TABLE T ADD COLUMN mode text DEFAULT 'eco'")
-    assert table.settings()["l1"] == {"level": 1, "mode": "eco"}
+def test_columns_must_be_named_and_the_printed_command_names_all_but_the_secrets(table):
+    table.sql(
+        'CREATE TABLE T (id text PRIMARY KEY, level int, "a,b" int, site text, "ownerPasswordHash" text)',
+        "INSERT INTO T VALUES ('l0', 1, 2, 'oslo', 'x')",
+    )
+    refusal = table.create("--devices --label site --prefix p- --install", status=1).output
+    assert "ownerPasswordHash" in refusal
+    assert table.name not in invoke(table.cluster, "namespace list").stdout.split()
+
+    assert invoke(table.cluster, printed_command(refusal)).exit_code == 0
+
+    assert table.settings() == {"p-l0": {"level": 1, "a,b": 2}}
+    assert table.devices.get("p-l0").labels == {"site": "oslo"}
+
+
+@sqlite
+def test_only_a_command_changes_the_columns_and_it_keeps_what_it_does_not_name(table):
+    def replace(options):
+        table(f"follow create JOB --replace {options}")
+        return table.status()
+
+    table.begin(1, "--prefix p- --rate 900 --compare-every 1h")
+    table.sql("ALTER TABLE T ADD COLUMN mode text DEFAULT 'eco'", "UPDATE T SET level = 1")
+    assert table.settings() == {"p-l0": {"level": 1}}
+    before = table.status()["settings"]
+
+    paced = replace("--rate 500")
+    assert paced["settings"] | {"order": None} == before | {"rate": 500, "order": None}
+    assert paced["destination"] == "sqlite"
+    assert replace("--column mode")["settings"]["columns"] == [
+        ["site", "labels/site"], ["mode", "desired/mode"],
+    ]  # fmt: skip
+    assert table.settings() == {"p-l0": {"mode": "eco"}}
+    assert replace("--label ''")["settings"]["columns"] == [["mode", "desired/mode"]]
+
+
+def as_in_0_7_0(table, *migration):
+    """Leaves the job as if it had sent its columns without naming them, and resumes it after a migration."""
+
+    async def rewrite():
+        async with holdfast.connect(table.cluster.endpoints, timeout_s=60) as client:
+            job = (await Jobs(client).get(table.name, table.name)).job
+            await Jobs(client).change(job, settings=job.settings | {"columns": []}, paused=False)
+
+    table("job pause JOB")
+    table.sql(*migration)
+    asyncio.run(rewrite())
+
+
+@both
+def test_the_columns_that_a_job_of_0_7_0_has_sent_become_its_named_ones(table):
+    table.sql(LAMPS, "INSERT INTO T VALUES ('l0', 0, 'oslo')")
+    table.create("--devices --column level,site --install")
+
+    as_in_0_7_0(table, "ALTER TABLE T ADD COLUMN notes text", "UPDATE T SET level = 1, notes = 'x'")
+
+    assert table.settings() == {"l0": {"level": 1, "site": "oslo"}}
+    assert table.status()["settings"]["columns"] == [["level", "desired/level"], ["site", "desired/site"]]
+
+
+@sqlite
+def test_a_job_of_0_7_0_that_has_sent_a_secret_stops_until_its_columns_are_named(table):
+    table.sql(
+        "CREATE TABLE T (id text PRIMARY KEY, level int, api_key text)", "INSERT INTO T VALUES ('l0', 0, 'a')"
+    )
+    table.create("--devices --column level,api_key --install")
+
+    as_in_0_7_0(table, "UPDATE T SET api_key = 'b'")
+
+    table.until("stopped", "api_key")
+    assert table.stored() == {"l0": {"level": 0, "api_key": "a"}}
+    assert invoke(table.cluster, printed_command(table.status()["problem"])).exit_code == 0
+    assert table.settings() == {"l0": {"level": 0}}
+
+
+@sqlite
+def test_a_replace_of_0_7_0_that_forgets_the_columns_adds_none(table):
+    table.sql(LAMPS, "INSERT INTO T VALUES ('l0', 0, 'oslo')")
+    table.create("--devices --column site --install")
+
+    as_in_0_7_0(table, "UPDATE T SET level = 1")
+
+    table.until("stopped", "name the columns")
+    assert table.stored() == {"l0": {"site": "oslo"}}
 
 
 @both
 def test_names_stay_quoted(table):
     key = '"k\'e\\y %s $$"'
     table.sql(f'CREATE TABLE {ODD_TABLE} ({key} text PRIMARY KEY, "a/b %" text)')
-    table.create(f"--devices --install --table {shlex.quote(ODD_TABLE)}")
+    table.create(f"--devices --column 'a/b %' --install --table {shlex.quote(ODD_TABLE)}")
     table.sql(f"INSERT INTO {ODD_TABLE} VALUES ('{{\"''%s', 'x')")
     assert table.settings() == {"{\"'%s": {"a/b %": "x"}}
 
@@ -320,7 +406,7 @@ def test_a_comparison_counts_differences_and_writes_no_equal_document(table):
 
 def test_a_paced_fill_lets_changes_pass_and_resumes(table):
     table.sql(LAMPS, "INSERT INTO T SELECT 100 + n, n FROM generate_series(0, 59) n")
-    table.create("--devices --install --rate 12 --no-wait")
+    table.create("--devices --column level --install --rate 12 --no-wait")
     eventually(lambda: (table.status()["comparison"] or {}).get("rows"), "the fill has begun")
     table.sql("UPDATE T SET level = -1 WHERE id = '159'")
     eventually(lambda: "159" in table.stored(), "the change")
@@ -402,8 +488,8 @@ def test_a_table_that_was_swapped_away_no_longer_changes_the_devices(table):
 def test_another_database_and_row_level_security_delete_no_device(table, urls):
     table.sql(LAMPS, "INSERT INTO T VALUES ('l0', 0, NULL)")
     table.destination = "limited"
-    table.sql(table.create("--devices", status=REFUSED).stdout)
-    table.create("--devices")
+    table.sql(table.create("--devices --column level", status=REFUSED).stdout)
+    table.create("--devices --column level")
 
     table.sql("ALTER TABLE T ENABLE ROW LEVEL SECURITY", "UPDATE T SET level = 1")
     table.until("stopped", "BYPASSRLS")
@@ -421,7 +507,7 @@ def test_another_database_and_row_level_security_delete_no_device(table, urls):
 
 def test_a_refused_row_is_listed_holds_up_no_other_and_keeps_the_job_from_being_current(table):
     table.sql("CREATE TABLE T (id text PRIMARY KEY, level int, more jsonb)")
-    table.create()
+    table.create("--devices --column level,more --install")
     table.client.wait_for_table()
     table.devices.set_schema({"properties": {"level": {"maximum": 100}}})
     table.sql(
@@ -461,12 +547,12 @@ def test_a_key_that_is_not_utf8_is_refused_and_one_with_a_nul_is_followed(table)
 def test_the_printed_sql_is_all_that_changes_a_database_and_other_roles_cannot_touch_the_notes(table):
     table.sql(LAMPS, "GRANT ALL ON T TO app")
     table.destination = "limited"
-    sql = table.create("--devices", status=REFUSED).stdout
+    sql = table.create("--devices --column level", status=REFUSED).stdout
     assert table.sql(f"SELECT to_regnamespace('{table.own}')") == [(None,)]
     assert table.name not in invoke(table.cluster, "job list").stdout
 
     table.sql(sql, sql)
-    table.create("--devices")
+    table.create("--devices --column level")
     table.sql("SET ROLE app", "SET search_path = pg_temp, public", "INSERT INTO T VALUES ('l0', 1, NULL)")
 
     assert table.levels() == {"l0": 1}
@@ -484,8 +570,8 @@ def test_the_sql_serves_a_partitioned_table_in_a_schema_that_the_worker_cannot_u
         "CREATE TABLE hidden.lamps (id int PRIMARY KEY, level int) PARTITION BY RANGE (id)",
     )
     table.destination = "limited"
-    table.sql(table.create("--devices --table hidden.lamps", status=REFUSED).stdout)
-    table.create("--devices --table hidden.lamps")
+    table.sql(table.create("--devices --column level --table hidden.lamps", status=REFUSED).stdout)
+    table.create("--devices --column level --table hidden.lamps")
     table.sql(
         "SET ROLE app",
         "CREATE TABLE hidden.all PARTITION OF hidden.lamps DEFAULT",
@@ -638,7 +724,7 @@ def test_a_namespace_with_write_behind_or_a_running_rollout_gets_no_trigger(tabl
 @both
 def test_a_change_invalidates_a_cached_key_and_defeats_a_load_in_progress(table):
     table.sql(LAMPS, "INSERT INTO T VALUES ('a', 1, NULL), ('b', 1, NULL)")
-    invoke(table.cluster, f"namespace create {table.name}")
+    invoke(table.cluster, f"namespace create {table.name} --eviction lru")
     table.client.put("lamp/old", "1")
     table.client.put("other", "1")
     table.create("--prefix lamp/ --install")
@@ -668,7 +754,34 @@ def test_a_job_for_cached_keys_deletes_no_devices(table):
     assert "add --devices" in table.create("--prefix lamp- --install", status=1).output
     assert table.stored() == {"lamp-1": {"level": 1}}
     table.create("--prefix other- --install")
-    assert (
-        "separate namespaces"
-        in table("follow create lamps --table JOB --to postgresql --devices --install", 1).output
-    )
+    options = "--table JOB --to postgresql --devices --column level --install"
+    assert "separate namespaces" in table(f"follow create lamps {options}", 1).output
+
+
+@sqlite
+def test_a_job_for_cached_keys_deletes_only_what_was_declared_a_copy(table):
+    def keys():
+        return {item.key.decode() for item in table.client.scan()}
+
+    table.sql(LAMPS)
+    invoke(table.cluster, f"namespace create {table.name} --noevict")
+    table.client.put("lamp/count", "41")
+    table.client.put("lamp/a", "1", ttl=600)
+    assert "b'lamp/count'" in table.create("--prefix lamp/ --install", status=1).output
+    assert keys() == {"lamp/count", "lamp/a"}
+
+    table.client.delete("lamp/count")
+    table.create("--prefix lamp/ --install")
+    table.client.put("lamp/count", "41")
+    table.client.put("lamp/b", "1", ttl=600)
+    assert "kept 1 key without a TTL" in table("follow compare JOB", status=1).output
+    assert keys() == {"lamp/count"}
+    with pytest.raises(holdfast.ConditionFailedError, match="--confirm"):
+        table.client.wait_for_table()
+
+    table.client.put("lamp/c", "1", ttl=600)
+    table.sql("INSERT INTO T VALUES ('c', 1, NULL)")
+    eventually(lambda: keys() == {"lamp/count"}, "changes are still invalidated")
+    table("follow compare JOB --confirm JOB")
+    table.client.wait_for_table()
+    assert keys() == set()

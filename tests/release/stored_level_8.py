@@ -123,7 +123,7 @@ def _follow_tables(cluster: ProcessCluster, when: str) -> None:
     """There are no regular comparisons, so that the age of the data makes no difference."""
     common = f"--to {when} --install"
     command(cluster, f"follow create users --prefix user/ {common} -n {invalidated_of(when)}")
-    columns = "--devices --label site --compare-every 0"
+    columns = "--devices --column level --label site --compare-every 0"
     command(cluster, f"follow create lamps {columns} {common} -n {followed_of(when)}")
     with connect(cluster, followed_of(when)) as client:
         _start_group(client)

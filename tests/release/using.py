@@ -87,7 +87,7 @@ class Run:
         self._sql("CREATE TABLE stock (key TEXT PRIMARY KEY, value INTEGER)")
         self._sql("CREATE TABLE lamps (id TEXT PRIMARY KEY, level INTEGER)")
         self._command(f"write-behind create stock --prefix stock/ --table stock -n {self._name}")
-        self._command(f"follow create lamps --devices --install -n {self._name}-rows")
+        self._command(f"follow create lamps --devices --column level --install -n {self._name}-rows")
         with self._connect(self._name) as client:
             client.changes.wait("stock/lamps", client.increment("stock/lamps", 7).revision)
         assert self._sql("SELECT * FROM stock") == [("lamps", 7)]

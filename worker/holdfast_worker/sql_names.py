@@ -16,6 +16,12 @@ def names_of(path: str) -> tuple[str, ...]:
     return tuple(name[1:-1].replace('""', '"') if name[0] == '"' else name for name in names)
 
 
+def spelled(name: str) -> str:
+    """Returns a name as a NAME, in quotes if it needs them."""
+    is_plain = re.fullmatch(r'[^".,:=\s][^.,:=]*', name)
+    return name if is_plain else '"' + name.replace('"', '""') + '"'
+
+
 def table_of(text: str) -> tuple[str, str]:
     """Parses `[SCHEMA.]TABLE` into a schema and a table, or raises ValueError."""
     if not re.fullmatch(PATH, text) or len(names := names_of(text)) > 2:

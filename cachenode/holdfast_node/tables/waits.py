@@ -91,6 +91,9 @@ def _why_behind(entry: Entry, serial: int) -> str:
         raise error(Reason.CONDITION_FAILED, message, field="rows")
     if entry.phase in ("paused", "stopped", "done"):
         raise error(Reason.CONDITION_FAILED, f"{job} is {entry.phase}: {advice}", field="job")
+    if state.unconfirmed and not state.comparison:
+        why = tables.kept_keys_text(entry.job.path, state.unconfirmed)
+        raise error(Reason.CONDITION_FAILED, f"{job} is not current: {why}", field="job")
     if entry.phase == "running" and state.comparison and state.has_gap:
         return f"{job} is comparing all rows, because {state.comparison.reason[:200]}: {advice}"
     return f"{job} is {'behind' if entry.phase == 'running' else entry.phase}: {advice}"

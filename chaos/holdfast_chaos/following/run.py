@@ -75,7 +75,8 @@ class _Seed:
         await application.create()
         writing = asyncio.create_task(application.write())
         create = f"follow create {self.name} -n {self.name} --devices --label site --install --timeout 60s"
-        await checked_cli(*create.split(), "--compare-every", "20s", "--endpoints", endpoints)
+        options = "--column", "stamp,more", "--compare-every", "20s", "--endpoints", endpoints
+        await checked_cli(*create.split(), *options)
         async with holdfast.connect(endpoints, namespace=self.name, timeout_s=30) as self._client:
             new_column_at = self._rng.randint(2, len(FAULTS))
             while not writing.done():
@@ -98,9 +99,8 @@ class _Seed:
         await self._client.wait_for_table()
         settings = {each.name: each.desired async for each in self._client.devices.list()}
         self.seen.violations += judge.after_wait(settings, before, await query("SELECT * FROM {0}_history"))
-        if self.seen.counts["new_columns"]:
-            lacking = [key for key, values in settings.items() if values and "mode" not in values]
-            self.seen.violations += [Finding("stale", "it lacks the new column", key) for key in lacking]
+        leaked = [key for key, values in settings.items() if "mode" in values]
+        self.seen.violations += [Finding("leak", "it has a column that nobody named", key) for key in leaked]
         self.seen.counts["waits"] += 1
 
     async def _sync(self, names: Sequence[str]) -> None:
@@ -113,7 +113,7 @@ class _Seed:
         await self._check_wait()
         await self._sync([*self._devices])
         rows = await self.application.query(
-            "SELECT id, jsonb_strip_nulls(to_jsonb(t) - 'id' - 'site'),"
+            "SELECT id, jsonb_strip_nulls(to_jsonb(t) - 'id' - 'site' - 'mode'),"
             " jsonb_strip_nulls(jsonb_build_object('site', site)) FROM {0} t"
         )
         documents = [each async for each in self._client.devices.list()]

@@ -2,4 +2,4 @@
 
 from holdfast_cli.lazy import load_on_use
 
-load_on_use(__name__, "managing")
+load_on_use(__name__, "managing", "settings")

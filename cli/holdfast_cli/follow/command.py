@@ -5,25 +5,29 @@ from __future__ import annotations
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from holdfast_cli.commands import Options, cluster_options, command_group, namespace_option, run, subcommand
-from holdfast_cli.follow import managing
+from holdfast_cli.follow import managing, settings
 from holdfast_cli.jobs.options import destination_option, job_options, job_path
 from holdfast_cli.parameters import SECONDS
 
 EXAMPLES = """
 # Make the rows of the table lamps the settings of the devices in `fleet`
-$ holdfast follow create lamps --devices --label site --install -n fleet
+$ holdfast follow create lamps --devices --column brightness,mode --label site --install -n fleet
 
 # After an UPDATE, wait until it can be read
 $ holdfast follow wait lamps
 """
 CREATE_EXAMPLES = """
 # Print the SQL for your own migration. Once that has run, the same command starts the job
-$ holdfast follow create lamps --devices -n fleet
+$ holdfast follow create lamps --devices --column brightness -n fleet
 
-# Choose the columns, and let the worker install the trigger
+# Nest a setting, add a label, and let the worker install the trigger
 $ holdfast follow create lamps --devices --column brightness,mtu=net/mtu --label site --install -n fleet
+
+# Add a column, and keep all other options
+$ holdfast follow create lamps --replace --column brightness,mtu=net/mtu,mode -n fleet
 
 # Invalidate the cached key user/7 whenever the row with the primary key 7 changes
 $ holdfast follow create users --table shop.users --prefix user/ --install
@@ -68,23 +72,28 @@ def register(root: click.Group) -> None:
 @click.option(
     "--column", "columns", metavar="COLUMN[=FIELD],...", multiple=True,
     help="The columns that are settings. FIELD is a path such as net/mtu, or `desired` for a JSON column with"
-    " all settings. Default: all other columns, including future ones. May be repeated.",
+    " all settings. Required with --devices. May be repeated.",
 )  # fmt: skip
 @click.option(
     "--label", "labels", metavar="COLUMN[=NAME],...", multiple=True,
-    help="The columns that are labels. NAME is `labels` for a JSON column with all labels. May be repeated.",
+    help="The columns that are labels. NAME is `labels` for a JSON column with all labels. May be repeated."
+    " With --replace, '' stands for none.",
 )  # fmt: skip
 @click.option(
     "--compare-every", "compare_every_s", type=SECONDS,
     help="The time between comparisons of all devices, or 0 for none. Default: 24h.",
 )  # fmt: skip
 @click.option(
-    "--rate", type=click.IntRange(1, 10**7),
-    help="Maximum rows per second of a comparison. Default: 2000, and no limit for a fill or after a gap.",
+    "--rate", type=click.IntRange(0, 10**7),
+    help="Maximum rows per second of a comparison. Default, or with 0: 2000, and no limit for a fill or after"
+    " a gap.",
 )  # fmt: skip
 @_install_option
 @_take_over_option
-@click.option("--replace", is_flag=True, help="Change the columns, the pace or the destination of the job.")
+@click.option(
+    "--replace", is_flag=True,
+    help="Change the columns, the labels, the pace or the destination of the job, and keep the rest.",
+)  # fmt: skip
 @_no_wait_option
 @click.option("--query", hidden=True)
 @cluster_options
@@ -94,15 +103,22 @@ def create(options: Options, **asked: Any) -> None:
 
     With --devices, the job fills the namespace, which it creates if necessary, and then carries over every
     committed insert, update and delete. Other writes of the devices' settings are refused from then on.
-    Without it, the job deletes the cached key of each row that changes, and at first all keys at --prefix.
+    Only the columns that you name reach the devices.
+
+    Without --devices, the job deletes the cached key of each row that changes, and at first all keys at
+    --prefix. It is refused if one of them has no TTL, unless the namespace's policy may evict such keys.
 
     The job needs a trigger on the table. Unless that exists or you add --install, the command prints its SQL,
     changes nothing, and fails.
 
     If a name contains . , : or =, put it in double quotes.
     """
-    request = managing.CreateOptions(**asked)
-    continues = f"if job {request.name} exists, it continues: see `holdfast follow status {request.name}`"
+    for name in ("destination", "prefix"):
+        if click.get_current_context().get_parameter_source(name) is ParameterSource.DEFAULT:
+            asked[name] = None
+    request = settings.CreateOptions(**asked)
+    path = f"{request.namespace}/{request.name}"
+    continues = f"if job {path} exists, it continues: see `holdfast follow status {path}`"
     run(managing.create(options, request), continues=continues)
 
 
@@ -132,17 +148,18 @@ def wait(options: Options, name: str, wait_s: float, namespace: str | None) -> N
 @click.option(
     "--confirm",
     metavar="NAME",
-    help="The job's name, to delete the settings of the devices for which it has stopped.",
+    help="The job's name, to delete the settings or keys that it has reported and kept.",
 )
 @_no_wait_option
 @job_options
 def compare(options: Options, name: str, namespace: str | None, **asked: Any) -> None:
     """Compares all devices with their rows, and repairs and counts the differences.
 
-    It also resumes a job that is paused or stopped. For cached keys, it deletes all keys at the job's prefix.
+    It also resumes a job that is paused or stopped. For cached keys, it deletes the copies at its prefix.
     """
-    continues = f"the comparison continues: see `holdfast follow status {name}`"
-    run(managing.compare(options, job_path(namespace, name), **asked), continues=continues)
+    path = job_path(namespace, name)
+    continues = f"the comparison continues: see `holdfast follow status {path}`"
+    run(managing.compare(options, path, **asked), continues=continues)
 
 
 @click.argument("name")

@@ -2,108 +2,39 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any
 
 import click
 import msgspec
 from holdfast._admin.clients import admin_of, client_of, learn_namespace
 from holdfast._shared.jobs import entries
 from holdfast._shared.jobs.entries import Entry
-from holdfast._shared.jobs.records import Job, now_ms
-from holdfast._shared.jobs.tables import KIND, Comparison, Order, Settings, State
+from holdfast._shared.jobs.records import DEFAULT_DESTINATION, Job, now_ms
+from holdfast._shared.jobs.tables import KIND, Comparison, Order, Settings, State, kept_keys_text
 from holdfast._shared.network.endpoints import parse_endpoints
 from holdfast._shared.protocol.arguments import TIMEOUT_S_MAX
 from holdfast.errors import DeadlineError, HoldfastError
 from holdfast.v1.placement_pb2 import DeleteNamespaceRequest
-from holdfast_worker import sql_names
 from holdfast_worker.follow import setup
 from holdfast_worker.procedures import ProcedureError, Tracker
 
 from holdfast_cli.commands import EXIT_ERROR, CommandError, Options, note
+from holdfast_cli.follow.settings import CreateOptions, settings_of
 from holdfast_cli.jobs import tracking
 from holdfast_cli.namespace.command import parse_creation
 from holdfast_cli.output import age_text, count_text, one_line, print_json, print_line, time_text
 from holdfast_cli.tools.dev import worker as dev_worker
 
-COMPARE_EVERY_S: Final = 24 * 3600
-_COLUMN: Final = re.compile(rf"\s*({sql_names.NAME})(?:=([^,\0]+))?(?:,(?=.)|\Z)")
-_LIKE_A_QUERY: Final = re.compile(r'(?is)[^"]*(\bselect\s|\sjoin\s|,).*')
-
-
-@dataclass(frozen=True, kw_only=True)
-class CreateOptions:
-    """The options of `holdfast follow create`."""
-
-    name: str
-    namespace: str
-    destination: str
-    table: str | None
-    query: str | None
-    key: str | None
-    prefix: str
-    devices: bool
-    columns: tuple[str, ...]
-    labels: tuple[str, ...]
-    compare_every_s: float | None
-    rate: int | None
-    install: bool
-    take_over: bool
-    replace: bool
-    no_wait: bool
-
-
-def _settings_of(asked: CreateOptions) -> Settings:
-    """Raises click.UsageError."""
-    table = asked.table or asked.name
-    if asked.query or _LIKE_A_QUERY.fullmatch(table):
-        raise click.UsageError(
-            "a job follows one table, and no query or join, because its trigger sees only that table's"
-            " changes: give --table, and choose from its columns with --column"
-        )
-    if not asked.devices and not asked.prefix:
-        raise click.UsageError(
-            "give --devices, or the --prefix of the cached keys that the table invalidates"
-        )
-    if not asked.devices and (asked.columns or asked.labels or asked.compare_every_s or asked.rate):
-        raise click.UsageError("--column, --label, --compare-every and --rate need --devices")
-    try:
-        sql_names.table_of(table)
-    except ValueError as flaw:
-        raise click.UsageError(str(flaw)) from None
-    if len(keys := _columns_of([asked.key] if asked.key else [], "desired")) > 1:
-        raise click.UsageError("--key must be one column. Add a generated column that joins these")
-    every_s = COMPARE_EVERY_S * asked.devices if asked.compare_every_s is None else asked.compare_every_s
-    return Settings(
-        table=table, key=keys[0][0] if keys else "", prefix=asked.prefix, devices=asked.devices,
-        columns=(*_columns_of(asked.columns, "desired"), *_columns_of(asked.labels, "labels")),
-        rate=asked.rate, compare_every_s=every_s,
-        order=Order(installs=asked.install, takes_over=asked.take_over),
-    )  # fmt: skip
-
-
-def _columns_of(texts: Iterable[str], section: str) -> list[tuple[str, str]]:
-    """Parses lists of COLUMN[=FIELD]. A field lies in `section`, unless it begins with a section's name."""
-    columns = []
-    for text in texts:
-        at = 0
-        while at < len(text) or not at:
-            if not (match := _COLUMN.match(text, at)):
-                raise click.UsageError(f"{text!r} is not COLUMN[=FIELD]; {sql_names.QUOTING}")
-            (name,), at = sql_names.names_of(match[1]), match.end()
-            field = match[2] or name.replace("~", "~0").replace("/", "~1")
-            is_whole = field.partition("/")[0] in ("desired", "labels")
-            columns.append((name, field if is_whole else f"{section}/{field}"))
-    return columns
-
 
 async def create(options: Options, asked: CreateOptions) -> None:
-    settings = _settings_of(asked)
     entries.check(job := Job(namespace=asked.namespace, name=asked.name, kind=KIND))
-    destination = tracking.destination_name(options, asked.destination, "database", job.namespace)
+    replaced = await _existing(options, job) if asked.replace else None
+    settings = settings_of(asked, replaced and setup.settings_of(replaced))
+    destination = replaced.destination if replaced else DEFAULT_DESTINATION
+    if asked.destination is not None:
+        destination = tracking.destination_name(options, asked.destination, "database")
     if folder := dev_worker.folder_of(parse_endpoints(options.endpoints)):
         dev_worker.permit_following(folder, destination, job.namespace, settings.table)
     job = msgspec.structs.replace(job, destination=destination)
@@ -118,6 +49,11 @@ async def create(options: Options, asked: CreateOptions) -> None:
             print_line(options, {"sql": missing.sql}, missing.sql.rstrip("\n"))
             raise
         await _end_with_comparison(options, tracker, entry, waits=not asked.no_wait)
+
+
+async def _existing(options: Options, job: Job) -> Job | None:
+    async with tracking.open_tracker(options, job.namespace) as tracker:
+        return await tracker.predecessor(job, replace=True)
 
 
 @asynccontextmanager
@@ -166,6 +102,9 @@ async def _end_with_comparison(options: Options, tracker: Tracker, entry: Entry,
     print_line(
         options, _fields(entry, "", state), one_line(f"job {job.path} follows {settings.table}: {outcome}")
     )
+    if state.unconfirmed:
+        note(f"the job is not current: {kept_keys_text(job.path, state.unconfirmed)}")
+        click.get_current_context().exit(EXIT_ERROR)
     if state.refused:
         note(f"{count_text(state.refused, 'row')} cannot be stored: see `holdfast follow status {job.path}`")
         click.get_current_context().exit(EXIT_ERROR)

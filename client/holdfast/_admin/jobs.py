@@ -69,14 +69,18 @@ class Jobs:
         ((_, value),) = await self._values(job.path, STATES)
         return decoded(value, dict[str, Any]) or {}
 
-    async def change(self, job: Job, **fields: Any) -> Entry:
-        """Rewrites the job's definition with the given `Job` fields, which also restarts a stopped job."""
+    async def change(self, job: Job, *, if_unchanged: bool = False, **fields: Any) -> Entry:
+        """Rewrites the job's definition with the given `Job` fields, which also restarts a stopped job.
+
+        With `if_unchanged`, it fails unless `job` is still the latest definition.
+        """
         check(msgspec.structs.replace(job, **fields))
         key = DEFINITIONS + job.path
         while True:
             stored = await self.client.get(key)
             present = entry_of(job.path, stored.revision, stored.value or b"", None, None)
-            if present.flaw or present.job.id != job.id:
+            is_outdated = if_unchanged and present.job.generation != job.generation
+            if present.flaw or present.job.id != job.id or is_outdated:
                 raise invalid("name", f"job {job.path} was deleted or replaced in the meantime")
             value = msgspec.json.encode(present.changed(**fields))
             unchanged = Compare.revision(key, stored.revision)

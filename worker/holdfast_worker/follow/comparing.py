@@ -13,10 +13,9 @@ from holdfast._shared.jobs.records import Job, now_ms
 from holdfast._shared.jobs.tables import Comparison
 
 from holdfast_worker.follow.pages import Pages
-from holdfast_worker.follow.targets import Devices, Keys
+from holdfast_worker.follow.targets import SCAN_KEYS, Devices, Keys
 from holdfast_worker.run import StoppedError
 
-SCAN_KEYS: Final = 1000
 GONE_MIN: Final = 10
 """Deleting up to this many devices needs no confirmation, unless they are most of the fleet."""
 
@@ -24,7 +23,7 @@ GONE_MIN: Final = 10
 async def advance(pages: Pages, comparison: Comparison, job: Job, limit: int) -> int:
     """Compares up to `limit` rows or documents, and returns how many. The caller saves the state."""
     if isinstance(target := pages.target, Keys):  # nobody knows how the application makes a value of a row
-        comparison.repaired = await target.clear()
+        comparison.repaired, pages.state.unconfirmed = await target.clear(comparison.confirmed)
         _end(pages, comparison)
         return 0
     if comparison.step == "rows":

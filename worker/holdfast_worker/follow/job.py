@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from holdfast._shared.jobs.records import now_ms
-from holdfast._shared.jobs.tables import Comparison, Settings
+from holdfast._shared.jobs.tables import Comparison, Settings, kept_keys_text
 from holdfast._shared.text import one_line
 
 from holdfast_worker.connections import Unusable
@@ -80,7 +80,7 @@ class Rounds:
         await self._answer_notes(table.newest)
         await self._compare()
         is_refusal_fresh = await self._retry_refused()
-        is_complete = not (had_gap or state.has_gap or table.layout.weakness)
+        is_complete = not (had_gap or state.has_gap or state.unconfirmed or table.layout.weakness)
         if is_complete and (is_refusal_fresh or not table.refused):
             state.proven = serial
             state.current_ms = state.current_ms if table.refused else began_ms
@@ -127,8 +127,11 @@ class Rounds:
         doing, comparison = f"following {self._settings.table}", state.comparison
         if comparison is not None:
             doing = f"comparing {self._settings.table}, because {comparison.reason}"
+        problem = table.layout.weakness
+        if state.unconfirmed and not self._settings.devices:
+            problem = kept_keys_text(self._run.job.path, state.unconfirmed)
         details = {
-            "fields": table.mapping.fields, "problem": table.layout.weakness,
+            "fields": table.mapping.fields, "problem": problem,
             "refused": {one_line(key[:200]): reason for key, reason in self._refusals.items()},
         }  # fmt: skip
         lag_s = round((now_ms() - state.current_ms) / 1000, 1) if state.current_ms else None

@@ -1,17 +1,21 @@
-"""Chooses the columns of a table that become a device's settings and labels, and converts its rows."""
+"""Finds the columns that a job names as a device's settings and labels, and converts their cells."""
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
-from holdfast._shared.documents import columns, patches
+from holdfast._shared.documents import columns
 from holdfast._shared.jobs.tables import Settings
 from holdfast._shared.row_errors import RowError
 
 from holdfast_worker.follow.dialect import Layout, column_named
 
-_NEVER_SETTINGS: Final = ("row_version", "labels", "reported")
+
+def digest(fingerprint: str) -> str:
+    """Shortens a fingerprint for the job's basis."""
+    return hashlib.blake2s(fingerprint.encode(), digest_size=8).hexdigest()
 
 
 class Mapping:
@@ -23,15 +27,6 @@ class Mapping:
 
     def __init__(self, layout: Layout, settings: Settings) -> None:
         chosen = [(column_named(name, layout.columns, settings.table), to) for name, to in settings.columns]
-        if settings.devices and not any(field.startswith("desired") for _, field in chosen):
-            rest = {it.name: it for it in layout.columns if it != layout.key and it not in dict(chosen)}
-            chosen += [(rest[name], name) for name in ("desired", "labels") if name in rest]
-            if "desired" not in rest:
-                chosen += [
-                    (column, "desired" + patches.pointer([name]))
-                    for name, column in rest.items()
-                    if name not in _NEVER_SETTINGS
-                ]
         self.columns = [column for column, _ in chosen]
         self.fields = {column.name: field for column, field in chosen}
         # A cached value may be made of any column.

@@ -10,17 +10,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
 import time
 from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+import msgspec
 from holdfast._admin.clients import admin_of, connected_cluster
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.jobs.tables import MARKER_KEY, Comparison, Order, Settings
 from holdfast.errors import ConditionFailedError
 from holdfast.v1.tables_pb2 import TablesClaimRequest
 
+from holdfast_worker.follow import unnamed
+from holdfast_worker.follow.mapping import digest
 from holdfast_worker.follow.pages import Pages
 from holdfast_worker.follow.table import Locked, Reader
 from holdfast_worker.follow.targets import Keys
@@ -75,6 +78,7 @@ class Opening:
     async def _ensure_trigger(self, order: Order) -> None:
         pages, table, state = self._pages, self._table, self._state
         install_sql = await pages.call(table.inspect)
+        await self._ensure_named_columns()
         if install_sql and order.installs:
             await self._claim()  # a job that is refused must leave no trigger behind
             await self._migrate(table.install)
@@ -91,6 +95,14 @@ class Opening:
                 " --install`"
             )
 
+    async def _ensure_named_columns(self) -> None:
+        """Writes the columns that a job of 0.7.0 has sent into its definition."""
+        job, settings, last_digest = self._run.job, self._settings, self._state.basis.get("columns")
+        if added := unnamed.columns_to_add(job, settings, self._table.layout, last_digest):
+            named = job.settings | {"columns": msgspec.to_builtins(settings.columns + added)}
+            await Jobs(self._run.client).change(job, if_unchanged=True, settings=named)
+            await asyncio.Event().wait()  # the new definition starts the job again
+
     async def _migrate(self, change: Callable[[], None]) -> None:
         """The application queues behind a waiting lock, so each attempt is brief, and lets it catch up."""
         until = time.monotonic() + MIGRATION_S
@@ -106,7 +118,7 @@ class Opening:
     async def _claim(self) -> None:
         job = self._run.job
         if isinstance(self._pages.target, Keys):
-            await self._pages.target.check()
+            await self._pages.target.check(is_new=not self._state.basis)
         request = TablesClaimRequest(
             namespace=job.namespace, name=job.name, job_id=job.id, has_labels=self._table.mapping.has_labels
         )
@@ -115,9 +127,7 @@ class Opening:
     async def _plan_comparison(self, order: Order, me: str) -> None:
         table, state = self._table, self._state
         texts = {"reader": me, "columns": table.mapping.fingerprint, "table": table.layout.fingerprint}
-        basis = {name: _digest(text) for name, text in texts.items()} | {
-            "marker": await self._ensure_marker()
-        }
+        basis = {name: digest(text) for name, text in texts.items()} | {"marker": await self._ensure_marker()}
         gaps = [reason for name, reason in _GAPS.items() if state.basis.get(name) != basis[name]]
         version = table.reader.version if table.reader and table.reader.job == me else -1
         if version not in (state.version, state.version + 1):  # the save of the latest page may have failed
@@ -144,7 +154,3 @@ class Opening:
 async def marker_of(run: Run, settings: Settings) -> str:
     """Returns the revision of the namespace's marker. Cached keys need none, because they may be lost."""
     return str((await run.client.get(MARKER_KEY)).revision) if settings.devices else ""
-
-
-def _digest(text: str) -> str:
-    return hashlib.blake2s(text.encode(), digest_size=8).hexdigest()

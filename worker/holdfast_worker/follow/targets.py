@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator, Awaitable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from holdfast._admin.clients import admin_of
 from holdfast._admin.devices import call_many_devices
 from holdfast._shared.cached_values import stored_key
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
@@ -16,8 +18,10 @@ from holdfast._shared.row_errors import RowError
 from holdfast._shared.text import one_line, text_of
 from holdfast._shared.threads import in_new_thread
 from holdfast.client import Client
-from holdfast.errors import HoldfastError, InvalidError
+from holdfast.errors import ConditionFailedError, HoldfastError, InvalidError
+from holdfast.types import Item
 from holdfast.v1.devices_pb2 import DevicesUpdateRequest
+from holdfast.v1.placement_pb2 import ListNamespacesRequest, Namespace
 
 from holdfast_worker.follow.mapping import Mapping
 from holdfast_worker.follow.table import Page
@@ -25,6 +29,7 @@ from holdfast_worker.run import StoppedError
 
 REASON_CHARS_MAX: Final = 300
 SAMPLE_KEYS: Final = 100
+SCAN_KEYS: Final = 1000
 
 
 @dataclass
@@ -111,27 +116,81 @@ class Devices:
 
 
 class Keys:
-    """The values that get-or-load caches under a prefix. Deleting a key also defeats a load in progress."""
+    """The values that get-or-load caches under a prefix. Deleting a key also defeats a load in progress.
+
+    Apart from the key of a row that has changed, it deletes only what was declared a copy: by a TTL, by the
+    namespace's eviction policy, or by a confirmation.
+    """
 
     def __init__(self, client: Client, prefix: str) -> None:
         self._client, self._prefix = client, prefix
 
     async def store(self, page: Page, *_: object, **__: object) -> Stored:
-        names = [stored_key(_encoded(self._prefix + key)) for key in page.keys]
-        for outcome in await asyncio.gather(*map(self._client.delete, names), return_exceptions=True):
-            if isinstance(outcome, BaseException):
-                raise outcome
+        await _all_of(self._client.delete(stored_key(_encoded(self._prefix + key))) for key in page.keys)
         return Stored()
 
-    async def check(self) -> None:
-        """Raises StoppedError if the prefix has devices, which invalidating would delete."""
+    async def check(self, *, is_new: bool = False) -> None:
+        """Raises StoppedError if the prefix has devices, or if a new job finds other keys than copies."""
         page = await self._client.scan_page(prefix=self._prefix, limit=SAMPLE_KEYS)
         if any(record_in(item.value or b"") for item in page.items):
             raise StoppedError(f"the keys at {self._prefix!r} are devices, not cached values: add --devices")
+        if not is_new or await self._are_all_copies():
+            return
+        async for items in self._pages():
+            if permanent := [item.key for item in items if not item.ttl_ms]:
+                raise StoppedError(
+                    f"the job would delete all keys at {self._prefix!r}, but those without a TTL, such as"
+                    f" {permanent[0][:80]!r}, may be no copies: choose a --prefix that only the cache uses,"
+                    " or delete those keys first"
+                )
 
-    async def clear(self) -> int:
+    async def clear(self, confirmed: int) -> tuple[int, int]:
+        """Deletes the copies, and the other keys too if at most `confirmed`. Returns how many go and stay."""
         await self.check()
-        return await self._client.delete_range(prefix=self._prefix)
+        if await self._are_all_copies():
+            return await self._client.delete_range(prefix=self._prefix), 0
+        deleted, kept, first_kept = 0, 0, list[bytes]()
+        async for items in self._pages():
+            copies = [item for item in items if item.ttl_ms]
+            await _all_of(map(self._delete_copy, copies))
+            deleted += len(copies)
+            kept += len(items) - len(copies)
+            if kept <= confirmed:
+                first_kept += [item.key for item in items if not item.ttl_ms]
+        if kept > confirmed:
+            return deleted, kept
+        for first in range(0, kept, SCAN_KEYS):
+            await _all_of(map(self._client.delete, first_kept[first : first + SCAN_KEYS]))
+        return deleted + kept, 0
+
+    async def _delete_copy(self, item: Item) -> None:
+        try:
+            await self._client.delete(item.key, if_revision=item.revision)
+        except ConditionFailedError:  # a load that began before the scan may have stored an old row
+            if (await self._client.get(item.key)).ttl_ms:
+                await self._client.delete(item.key)
+
+    async def _are_all_copies(self) -> bool:
+        """Returns whether the namespace's policy may evict any key."""
+        listed = await admin_of(self._client).list_namespaces(ListNamespacesRequest())
+        name = self._client.namespace
+        return any(it.name == name and it.eviction == Namespace.EVICTION_CLOCK for it in listed.namespaces)
+
+    async def _pages(self) -> AsyncIterator[list[Item]]:
+        after = b""
+        while True:
+            page = await self._client.scan_page(
+                prefix=self._prefix, limit=SCAN_KEYS, from_=after, keys_only=True
+            )
+            yield list(page.items)
+            if not (after := page.next):
+                return
+
+
+async def _all_of(writes: Iterable[Awaitable[object]]) -> None:
+    for outcome in await asyncio.gather(*writes, return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome
 
 
 def _encoded(name: str) -> bytes:

@@ -19,6 +19,10 @@ _FIELD: Final = re.compile(
     rf"/?(?:(?:state|properties)[./])?({'|'.join(SECTIONS)})(?:([./])(.*))?", re.IGNORECASE | re.DOTALL
 )
 _KIND: Final = re.compile(r"(.*):(text|number)", re.IGNORECASE | re.DOTALL)
+_SECRET: Final = re.compile(
+    r"pass_?(word|wd|phrase|code)|secret|token|credential|(api|private|access)key|(^|_)keys?$"
+    r"|(^|_)(pass|pw|pwd|psk|pin|t?otp|salt|hash|hashed|ssn|iban|cvv)(_|$)|(api|private|access)_key"
+)
 
 
 class Field(NamedTuple):
@@ -77,6 +81,12 @@ class Column(NamedTuple):
     path: patches.Path
     kind: str = "auto"
     is_padded: bool = False
+
+
+def looks_secret(name: str) -> bool:
+    """Guesses from a column's name, such as ownerPasswordHash or wifi_psk, whether it holds a secret."""
+    words = re.findall(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+", name)
+    return _SECRET.search("_".join(words).lower()) is not None
 
 
 def column_of(at: int, title: str, *, is_padded: bool) -> Column:

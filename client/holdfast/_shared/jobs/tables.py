@@ -7,8 +7,10 @@ from typing import Annotated, Final, Literal
 from msgspec import Meta, Struct
 
 from holdfast._shared.device_prefixes import DELETED_PREFIX
+from holdfast._shared.text import count_text
 
 KIND: Final = "follow"
+COMPARE_EVERY_S: Final = 24 * 3600
 MARKER_KEY: Final = DELETED_PREFIX + b"\xfftable"
 """A key whose revision tells the job that its namespace was neither emptied nor restored.
 
@@ -26,7 +28,7 @@ class Order(Struct, frozen=True, kw_only=True):
         incarnation: That of the cluster where it was given. A restored copy of the job ignores it.
         installs: Whether to create the trigger if it is missing.
         takes_over: Whether to take the notes even if the database records another reader.
-        confirmed: How many devices the comparison may delete, however implausible that is.
+        confirmed: How many devices or keys the comparison may delete, however implausible that is.
     """
 
     id: str = ""
@@ -43,7 +45,7 @@ class Settings(Struct, frozen=True, kw_only=True):
     Attributes:
         table: The table as the user has spelled it, which is how a worker must permit it.
         key: The key column, or "" for the primary key.
-        columns: Pairs of a column and its field. If none is a setting, all other columns are.
+        columns: Pairs of a column and its field. No other column reaches a device.
         rate: The most rows that a comparison reads in a second, or None for the default.
         compare_every_s: The time between comparisons, or 0 for none.
     """
@@ -56,6 +58,21 @@ class Settings(Struct, frozen=True, kw_only=True):
     rate: Annotated[int, Meta(ge=1)] | None = None
     compare_every_s: float = 0
     order: Order = Order()
+
+
+def section_of(field: str) -> str:
+    """Returns "desired" or "labels" for a field of `Settings.columns`."""
+    return field.partition("/")[0]
+
+
+def kept_keys_text(path: str, count: int) -> str:
+    """Explains why a job for cached keys is not current while its `State.unconfirmed` is `count`."""
+    compare = f"holdfast follow compare {path}"
+    return (
+        f"it has kept {count_text(count, 'key')} without a TTL at its prefix, which may be out of date or no"
+        f" copies at all. Move them away and run `{compare}`, or delete them with `{compare} --confirm"
+        f" {path.partition('/')[2]}`"
+    )
 
 
 class Comparison(Struct, kw_only=True):
@@ -96,7 +113,8 @@ class State(Struct, kw_only=True):
         refused: The number of rows that the cluster refuses.
         basis: What must stay the same for the notes to be complete, by the names in opening.py.
         order: The id of the latest order that it has carried out.
-        unconfirmed: The number of devices without rows for which it has stopped, or 0.
+        unconfirmed: The number of devices without rows for which it has stopped, or of keys without a TTL
+            that it has not invalidated.
         install_sql: What creates the trigger, while that is missing or would miss some changes.
         removal_sql: What removes it.
     """
