@@ -238,7 +238,7 @@ CASES = {
     ),
     "name of a rollout": Case(
         a_rollout, "rollout start wifi level=1 --all -n shop", "Rollouts/Start",
-        {"namespace": "shop", "name": "wifi", "plan": {"desired": '{"level": 1}', "selection": {}}},
+        {"namespace": "shop", "name": "wifi", "plan": {"desired": '{"level": 1}'}, "all_devices": True},
         "shop/wifi", "--confirm wifi",
     ),
     "role in use": Case(a_role_in_use, "role delete clerk", "Access/DeleteRole", {"name": "clerk"}, "ann"),
@@ -580,7 +580,7 @@ def test_a_rollout_that_races_with_a_deletion_never_reaches_the_next_namespace(n
 
     def start():
         with suppress(holdfast.HoldfastError):
-            node.stub("Rollouts/Start", namespace="shop", name="wifi", plan=plan)
+            node.stub("Rollouts/Start", namespace="shop", name="wifi", plan=plan, all_devices=True)
 
     for _ in range(10):
         starting = threading.Thread(target=start)

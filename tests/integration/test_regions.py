@@ -189,7 +189,7 @@ def test_a_living_source_is_only_handed_over_and_loses_no_write(regions):
     eu, us = regions
     assert "is alive" in us.refuses("mirror promote shop")
     with eu.client("shop") as client:
-        client.rollouts.start("defaults", {"a": 1}, standing=True)
+        client.rollouts.start("defaults", {"a": 1}, all_devices=True, standing=True)
     assert "rollout defaults has not ended" in us.refuses("mirror promote shop --planned")
     eu("job delete defaults --confirm defaults")
 

@@ -139,8 +139,9 @@ def test_a_bad_setting_aborts_and_is_undone_and_a_good_one_reaches_all(cluster, 
 @pytest.mark.parametrize(
     ("words", "status", "text"),
     [
-        ("it a=1", 2, "give either --all"),
-        ("it a=1 --prefix ''", 2, "give either --all"),
+        ("it a=1", 3, "selects nothing"),
+        ("it a=1 --prefix ''", 3, "selects nothing"),
+        ("it a=1 --all --prefix lamp", 3, "give either --all"),
         ("a=1 --all", 2, "give the rollout a name"),
         ("it a=1 --unset a/b --all", 2, "given twice"),
         ("it a=1 --label site=mars", 3, "matches no device"),
@@ -183,7 +184,9 @@ def test_ended_rollouts_make_room_and_a_full_namespace_of_jobs_is_named(cluster)
 
         def start(*numbers):
             for number in numbers:
-                own.rollouts.start(f"r{number}", {f"f{number}": "x" * 15_000}, standing=True)
+                own.rollouts.start(
+                    f"r{number}", {f"f{number}": "x" * 15_000}, all_devices=True, standing=True
+                )
 
         start(*range(7))
         cluster.run("namespace set holdfast.jobs --budget 1MiB")

@@ -87,7 +87,7 @@ class Fleet:
         return await self.rollouts.get(name)
 
 
-@pytest.mark.parametrize("listed", [{}, {"devices": NAMES}], ids=["selected", "listed"])
+@pytest.mark.parametrize("listed", [{"all_devices": True}, {"devices": NAMES}], ids=["selected", "listed"])
 @with_cluster()
 async def test_judging_the_canary_of_a_whole_fleet_reads_only_the_canary(cluster, work, listed, monkeypatch):
     monkeypatch.setattr(selecting, "LISTED_READS_MAX", len(NAMES) - 1)
@@ -110,7 +110,7 @@ async def test_a_fast_rollout_searches_ahead_but_stays_within_its_stage(cluster,
     monkeypatch.setattr(Search, "looking_ahead", lambda *given: looks.append(1) or look(*given))
     async with Fleet(cluster) as fleet:
         await asyncio.gather(*(fleet.move(f"more-{number}", "more") for number in range(700)))
-        await fleet.start("fast", {"tone": 9}, canary=780, rate=10_000)
+        await fleet.start("fast", {"tone": 9}, all_devices=True, canary=780, rate=10_000)
         await asyncio.sleep(10)
 
         assert (await fleet.devices.count(where="desired/tone=9")).total == 780

@@ -47,7 +47,7 @@ async def test_calls_of_every_kind_outlast_a_stall(cluster, stall, stall_s):
     client = await cluster.client("fleet", timeout_s=5)
     await client.devices.update("door", {"open": False})
     await client.changes.create("audit")
-    await client.rollouts.start("first", {"a": 1})
+    await client.rollouts.start("first", {"a": 1}, all_devices=True)
     long = {"timeout_s": TIMEOUT_S}
     with stall(cluster):
         calls = asyncio.gather(
@@ -62,7 +62,7 @@ async def test_calls_of_every_kind_outlast_a_stall(cluster, stall, stall_s):
             client.changes.create("second", **long),
             client.changes.take("audit", **long),
             client.rollouts.pause("first", **long),
-            client.rollouts.start("second", {"b": 1}, dry_run=True, **long),
+            client.rollouts.start("second", {"b": 1}, all_devices=True, dry_run=True, **long),
             cluster.client(**long),
             first_event(client),
             return_exceptions=True,
@@ -92,7 +92,7 @@ async def test_a_change_without_deduplication_is_sent_once_and_awaited(cluster, 
     await cluster.create("fleet", replicas=1, eviction="EVICTION_NOEVICT")
     client = await cluster.client("fleet", timeout_s=TIMEOUT_S)
     await client.devices.update("door", {"open": False})
-    await client.rollouts.start("first", {"a": 1})
+    await client.rollouts.start("first", {"a": 1}, all_devices=True)
     arrived, change = asyncio.Event(), Methods.change
 
     async def slow_change(*arguments):

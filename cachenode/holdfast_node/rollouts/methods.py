@@ -192,8 +192,6 @@ class Methods:
 
 
 def _check_start(request: pb.RolloutsStartRequest) -> None:
-    if not (request.plan.HasField("selection") or request.plan.devices):
-        raise invalid("selection", "is required, unless `devices` has a name. For all devices, give {}")
     if len(request.request_id.encode()) > REQUEST_ID_BYTES_MAX:
         raise invalid("request_id", f"has more than {REQUEST_ID_BYTES_MAX} bytes")
     plans.complete(request.plan)

@@ -12,6 +12,8 @@ from holdfast._shared.documents.selection import Selection
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.v1 import rollouts_pb2 as pb
 
+from holdfast_node.feature_levels import SAFE_DEFAULTS_LEVEL
+
 MONTH_MS: Final = 30 * 86_400_000
 _NUMBERS: Final = {  # default, lowest, highest
     "growth": (5, 1.01, 1000),
@@ -40,6 +42,22 @@ def complete(plan: pb.RolloutPlan) -> None:
     if plan.standing and (plan.devices or chosen.where or chosen.differs or chosen.silent_ms):
         why = "a device could join the group by what it reports, and receive the group's settings"
         raise invalid("standing", f"selects only by prefix and labels. With conditions, {why}")
+
+
+def check_scope(request: pb.RolloutsStartRequest, feature_level: int) -> None:
+    """Raises INVALID unless the request either selects devices, or asks for all of them."""
+    plan = request.plan
+    has_criterion = bool(plan.devices or plan.selection.ListFields())
+    if has_criterion and request.all_devices:
+        raise invalid("all_devices", "cannot be combined with a selection: give either --all or a selection")
+    # That is how clients of 0.7.0 ask for all devices.
+    is_all_by_old_rule = feature_level < SAFE_DEFAULTS_LEVEL and plan.HasField("selection")
+    if not (has_criterion or request.all_devices or is_all_by_old_rule):
+        raise invalid(
+            "selection",
+            "is empty, so it selects nothing: give a prefix, a label, a condition or devices. For the whole"
+            " fleet, set all_devices (on the command line, --all)",
+        )
 
 
 def check_names(devices: MutableSequence[str]) -> None:

@@ -27,6 +27,7 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.rollouts.methods import Methods
+from holdfast_node.rollouts.plans import check_scope
 from holdfast_node.rollouts.records import KnownGroups, Records, listed
 from holdfast_node.rollouts.steps import Allowed, DeviceStep
 
@@ -69,6 +70,8 @@ class RolloutsService:
         namespace = request.namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
         if method != "list":
             check_name(request.name, "name", "rollout name")
+        if method == "start":
+            check_scope(request, context.feature_level)
         if method == "start" and call.timeout_s is None:  # the usual 5 s are too short for a large fleet
             call.deadline = call.began + limits.TIMEOUT_MS_MAX / 1000
         store = self._store(namespace, call)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import sys
-from contextlib import suppress
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -107,7 +106,6 @@ def _value(section: str, names: patches.Path, text: str) -> Any:
     value = patches.at(_parsed(nested, section), names)  # nested, so that errors have the whole path
     if is_number and text not in {str(value), f"{Decimal(str(value)):f}"}:  # may be a version or serial
         raise click.UsageError(f"{path}: {text} would become {value}: write that, or '\"{text}\"' for text")
-    _warn_of_rounding(text)
     return value
 
 
@@ -153,9 +151,7 @@ def _document(text: str, section: str) -> patches.Json:
         if first is not value:
             raise click.UsageError(f"this is {advice}")
         note(f"warning: op and path become fields, but look like {advice}")
-    document = _parsed(text, section)
-    _warn_of_rounding(text)
-    return document
+    return _parsed(text, section)
 
 
 def _other_format(text: str) -> str:
@@ -167,19 +163,10 @@ def _other_format(text: str) -> str:
     return ""
 
 
-def _warn_of_rounding(text: str) -> None:
-    numbers: list[str] = []
-    json.loads(text, parse_float=numbers.append)
-    for number in numbers:
-        with suppress(ArithmeticError):  # Decimal has a limit for exponents too
-            if Decimal(number) == Decimal(str(float(number))):
-                continue
-        note(f"warning: {number[:60]} becomes {float(number)}, a double; in quotes it would keep its digits")
-        return
-
-
 def _parsed(text: str, section: str) -> patches.Json:
     try:
-        return patches.parsed(text, section)
+        document = patches.parsed(text, section)
+        patches.check_digits(text, section)
     except HoldfastError as error:
         raise click.UsageError(error.message) from None
+    return document

@@ -80,7 +80,7 @@ _wait = click.option(
 @click.option("--file", type=_FILE, help="Read a JSON merge patch from this file (- for stdin).")
 @click.option("--literal", is_flag=True, help="Accept names that look like mistakes, such as net.mtu.")
 @click.option("--unset", metavar="PATH", multiple=True, help="Delete this setting. May be repeated.")
-@click.option("--all", "is_for_all", is_flag=True, help="Select all devices of the namespace.")
+@click.option("--all", "all_devices", is_flag=True, help="Select all devices of the namespace.")
 @selection_options
 @click.option("--device", "devices", metavar="NAME", multiple=True, help="Only this device. May be repeated.")
 @click.option("--devices-from", type=_FILE, help="Only devices in this text, CSV or JSON file (- for stdin).")
@@ -118,7 +118,7 @@ _wait = click.option(
 @in_namespace
 def start(
     options: Options, name: str, words: tuple[str, ...], file: Path | None, unset: tuple[str, ...],
-    is_for_all: bool, selection: dict[str, Any], devices: tuple[str, ...], devices_from: Path | None,
+    selection: dict[str, Any], devices: tuple[str, ...], devices_from: Path | None,
     literal: bool, wait: bool, namespace: str, **settings: Any,
 ) -> None:  # fmt: skip
     """Starts a rollout: first a canary, then growing stages.
@@ -132,10 +132,6 @@ def start(
     if str(file) == str(devices_from) == "-":
         raise click.UsageError("--file and --devices-from cannot both read stdin")
     names = [*devices, *(device_lists.names_in(devices_from) if devices_from else ())]
-    if is_for_all == bool(names or any(selection.values())):
-        raise click.UsageError(
-            "give either --all, or a selection such as --label, --prefix, --where or --device"
-        )
     patch = _patch(words, file, unset, is_literal=literal)
     settings["devices"] = names or None
     follow = f"if the rollout has started, it continues. See `holdfast rollout status {name} -n {namespace}`"

@@ -870,7 +870,7 @@ type DevicesUpdateResponse struct {
 	Version uint32 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
 	// True if this update created the document.
 	Created bool `protobuf:"varint,3,opt,name=created,proto3" json:"created,omitempty"`
-	// What the update changed. Absent if `repeated` is true.
+	// What the update changed. Absent if `repeated` is true, or if you may not read the device.
 	Changes *DeviceChanges `protobuf:"bytes,4,opt,name=changes,proto3" json:"changes,omitempty"`
 	// True if this call was a retry, and an earlier attempt with the same `request_id` had already taken effect.
 	// `revision`, `version`, `created` and `superseded` then describe that attempt.
@@ -1429,7 +1429,8 @@ func (x *DevicesImportRequest) GetPartial() bool {
 }
 
 type DevicesImportResponse struct {
-	state  protoimpl.MessageState       `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// If you may not read the device, an import that stores nothing does not tell you whether the values are the same.
 	Result DevicesImportResponse_Result `protobuf:"varint,1,opt,name=result,proto3,enum=holdfast.v1.DevicesImportResponse_Result" json:"result,omitempty"`
 	// The document's version after the import. 0 if it is not known, as in DevicesUpdateResponse.
 	Version       uint32 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
@@ -1683,8 +1684,7 @@ type DeviceDocument struct {
 	// later.
 	HeardMs uint64 `protobuf:"varint,7,opt,name=heard_ms,json=heardMs,proto3" json:"heard_ms,omitempty"`
 	// The document's version. It starts at 1, and increases by 1 with each call that changes a section or resends a
-	// field. If the namespace has an MQTT bridge, a document that is created again within 48 hours of its deletion
-	// continues from its old version.
+	// field. A document that is deleted and created again continues from its old version.
 	//
 	// The version jumps ahead after a restore, a recovery, a mirror's promotion or a copy. Until the next call for that
 	// device, listings then show a version that keeps increasing.
@@ -2023,7 +2023,11 @@ type DeviceSection struct {
 	// Pass this as `since` to Sync or Watch to receive only later changes.
 	Point string `protobuf:"bytes,3,opt,name=point,proto3" json:"point,omitempty"`
 	// When each field was last set. Returned by Get, and by listings with `with_fields`.
-	Fields        []*DeviceField `protobuf:"bytes,4,rep,name=fields,proto3" json:"fields,omitempty"`
+	Fields []*DeviceField `protobuf:"bytes,4,rep,name=fields,proto3" json:"fields,omitempty"`
+	// Only in `desired`: true if the settings were never given as a whole, by `replace`, a row or an import. They are
+	// then only what patches have set, and the device or your database may have others. Merge them into the settings
+	// that you have, and do not take a missing field as deleted.
+	Partial       bool `protobuf:"varint,5,opt,name=partial,proto3" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2084,6 +2088,13 @@ func (x *DeviceSection) GetFields() []*DeviceField {
 		return x.Fields
 	}
 	return nil
+}
+
+func (x *DeviceSection) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
 }
 
 // When a field got its current value.
@@ -4149,12 +4160,13 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\bsince_ms\x18\x02 \x01(\x04R\asinceMs\x12\x1a\n" +
 	"\brejected\x18\x03 \x01(\bR\brejected\x12\x1c\n" +
 	"\trejection\x18\x04 \x01(\tR\trejection\x12!\n" +
-	"\frejection_ms\x18\x05 \x01(\x04R\vrejectionMs\"\x87\x01\n" +
+	"\frejection_ms\x18\x05 \x01(\x04R\vrejectionMs\"\xa1\x01\n" +
 	"\rDeviceSection\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x14\n" +
 	"\x05point\x18\x03 \x01(\tR\x05point\x120\n" +
-	"\x06fields\x18\x04 \x03(\v2\x18.holdfast.v1.DeviceFieldR\x06fields\"V\n" +
+	"\x06fields\x18\x04 \x03(\v2\x18.holdfast.v1.DeviceFieldR\x06fields\x12\x18\n" +
+	"\apartial\x18\x05 \x01(\bR\apartial\"V\n" +
 	"\vDeviceField\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x17\n" +

@@ -43,7 +43,7 @@ const (
 // Stores one JSON document per device. A document has three sections: the `desired` settings, the `reported` state, and
 // `labels`, whose values are strings. Each section is a JSON object, sent as text, of at most 64 KiB, 1000 fields and
 // 32 levels of nesting. A field is a leaf of that object: any value other than a non-empty object. An array counts as
-// one field.
+// one field. Integers are exact, and other numbers are doubles. In `desired`, one with more digits is INVALID.
 //
 // You change a section with a JSON merge patch (RFC 7396): objects are merged, null deletes a field, and any other
 // value replaces it.
@@ -69,7 +69,7 @@ type DevicesClient interface {
 	// Lists who changed which field of a document, when, and from which value to which. The history covers each section's
 	// last 1000 changes or 1 MiB, within the last 32 MiB of changes in its shard. Older changes are listed only if they
 	// are still in effect. Needs the READ permission on the device. The call searches the shard's history, so make it
-	// when the document has changed rather than in a polling loop.
+	// when the document has changed rather than in a polling loop. It ends at the creation of the latest document.
 	History(ctx context.Context, in *DevicesHistoryRequest, opts ...grpc.CallOption) (*DevicesHistoryResponse, error)
 	// Lists one page of documents. This is the same as Find without `where`.
 	List(ctx context.Context, in *DevicesListRequest, opts ...grpc.CallOption) (*DevicesListResponse, error)
@@ -264,7 +264,7 @@ func (c *devicesClient) SetSchema(ctx context.Context, in *DevicesSetSchemaReque
 // Stores one JSON document per device. A document has three sections: the `desired` settings, the `reported` state, and
 // `labels`, whose values are strings. Each section is a JSON object, sent as text, of at most 64 KiB, 1000 fields and
 // 32 levels of nesting. A field is a leaf of that object: any value other than a non-empty object. An array counts as
-// one field.
+// one field. Integers are exact, and other numbers are doubles. In `desired`, one with more digits is INVALID.
 //
 // You change a section with a JSON merge patch (RFC 7396): objects are merged, null deletes a field, and any other
 // value replaces it.
@@ -290,7 +290,7 @@ type DevicesServer interface {
 	// Lists who changed which field of a document, when, and from which value to which. The history covers each section's
 	// last 1000 changes or 1 MiB, within the last 32 MiB of changes in its shard. Older changes are listed only if they
 	// are still in effect. Needs the READ permission on the device. The call searches the shard's history, so make it
-	// when the document has changed rather than in a polling loop.
+	// when the document has changed rather than in a polling loop. It ends at the creation of the latest document.
 	History(context.Context, *DevicesHistoryRequest) (*DevicesHistoryResponse, error)
 	// Lists one page of documents. This is the same as Find without `where`.
 	List(context.Context, *DevicesListRequest) (*DevicesListResponse, error)

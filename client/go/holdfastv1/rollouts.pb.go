@@ -88,7 +88,7 @@ type RolloutPlan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A JSON merge patch for `desired`, without empty objects.
 	Desired string `protobuf:"bytes,1,opt,name=desired,proto3" json:"desired,omitempty"`
-	// Required unless `devices` is given. An empty selection means all devices.
+	// Must have a criterion, unless you give `devices` or RolloutsStartRequest.all_devices.
 	Selection *DeviceSelection `protobuf:"bytes,2,opt,name=selection,proto3" json:"selection,omitempty"`
 	// Restricts the selection to these names. The whole plan is limited to 256 KiB of JSON. Omitted from responses.
 	Devices []string `protobuf:"bytes,3,rep,name=devices,proto3" json:"devices,omitempty"`
@@ -510,7 +510,10 @@ type RolloutsStartRequest struct {
 	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// An idempotency key: random, and at most 64 bytes. A retry with the same id and plan returns the rollout that the first
 	// attempt started. Without an id, that works only until the rollout has ended.
-	RequestId     string `protobuf:"bytes,5,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,5,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Selects every device of the namespace. The plan must then have neither a criterion nor `devices`. Until the upgrade
+	// from 0.7.0 is finalized, send an empty `selection` too, which alone means the same until then.
+	AllDevices    bool `protobuf:"varint,6,opt,name=all_devices,json=allDevices,proto3" json:"all_devices,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -578,6 +581,13 @@ func (x *RolloutsStartRequest) GetRequestId() string {
 		return x.RequestId
 	}
 	return ""
+}
+
+func (x *RolloutsStartRequest) GetAllDevices() bool {
+	if x != nil {
+		return x.AllDevices
+	}
+	return false
 }
 
 type RolloutsStartResponse struct {
@@ -1361,14 +1371,16 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\x06device\x18\x01 \x01(\tR\x06device\x12\x18\n" +
 	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12\x18\n" +
-	"\averdict\x18\x04 \x01(\tR\averdict\"\xae\x01\n" +
+	"\averdict\x18\x04 \x01(\tR\averdict\"\xcf\x01\n" +
 	"\x14RolloutsStartRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12,\n" +
 	"\x04plan\x18\x03 \x01(\v2\x18.holdfast.v1.RolloutPlanR\x04plan\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x05 \x01(\tR\trequestId\"G\n" +
+	"request_id\x18\x05 \x01(\tR\trequestId\x12\x1f\n" +
+	"\vall_devices\x18\x06 \x01(\bR\n" +
+	"allDevices\"G\n" +
 	"\x15RolloutsStartResponse\x12.\n" +
 	"\arollout\x18\x01 \x01(\v2\x14.holdfast.v1.RolloutR\arollout\"F\n" +
 	"\x12RolloutsGetRequest\x12\x1c\n" +

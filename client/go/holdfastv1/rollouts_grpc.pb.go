@@ -42,7 +42,7 @@ type RolloutsClient interface {
 	// Starts a rollout. The call examines every selected device, so allow it several minutes (at most 10).
 	// If it returns INVALID, nothing was stored, and the error's `field` gives the cause:
 	//
-	//	"selection"    no device matches
+	//	"selection"    it is empty without `all_devices`, or no device matches
 	//	"devices"      a listed device does not exist
 	//	"desired/..."  the result would violate the schema or a limit for some device
 	//	"overlap"      a rollout that has not ended sets one of these fields for one of these devices
@@ -142,7 +142,7 @@ type RolloutsServer interface {
 	// Starts a rollout. The call examines every selected device, so allow it several minutes (at most 10).
 	// If it returns INVALID, nothing was stored, and the error's `field` gives the cause:
 	//
-	//	"selection"    no device matches
+	//	"selection"    it is empty without `all_devices`, or no device matches
 	//	"devices"      a listed device does not exist
 	//	"desired/..."  the result would violate the schema or a limit for some device
 	//	"overlap"      a rollout that has not ended sets one of these fields for one of these devices

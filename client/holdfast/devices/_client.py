@@ -114,7 +114,7 @@ class Devices:
 
     A document has three sections: `desired`, `reported` and `labels`. You change a section with a patch,
     which is a dict. Nested dicts are merged, None deletes a field, and any other value replaces it. A
-    `Decimal` is stored as a number.
+    `Decimal` is stored as a number, and is refused if that would round it.
 
     The client's namespace must not evict keys. The methods raise the same errors as `Client`, and
     `InvalidError.field` is a path such as `"desired/net/mtu"`.

@@ -64,6 +64,7 @@ class Rollouts:
         differs: bool = False,
         silent_for: Duration = 0,
         devices: Iterable[str] | None = None,
+        all_devices: bool = False,
         canary: int | str | None = None,
         growth: float | None = None,
         rate: float | None = None,
@@ -77,7 +78,7 @@ class Rollouts:
     ) -> Rollout:
         """Checks the selected devices, starts a rollout, and returns it without waiting for it to end.
 
-        Without a selection, the rollout covers all devices. Durations are seconds or `timedelta` objects.
+        Give either a selection or `all_devices`. Durations are seconds or `timedelta` objects.
 
         Args:
             name: The rollout's name, which follows the same rules as a namespace name.
@@ -88,6 +89,7 @@ class Rollouts:
             differs: Select devices that are not in sync with their desired settings.
             silent_for: Select devices that have not been heard from for this long.
             devices: Select only the devices with these names.
+            all_devices: Select every device of the namespace.
             canary: The size of the first stage, as a number of devices or a percentage. Defaults to "1%".
             growth: The factor by which each stage grows. Defaults to 5.
             rate: How many devices are updated per second. Defaults to 1000.
@@ -101,13 +103,15 @@ class Rollouts:
                 it has the client's timeout to reach the cluster, and then 600 seconds.
 
         Raises:
-            InvalidError: No device matches, a device would violate the schema, or another rollout overlaps.
+            InvalidError: The selection is empty or matches no device, a device would violate the schema, or
+                another rollout overlaps.
         """
+        chosen = selection_of(prefix, labels=labels, where=where, differs=differs, silent_for=silent_for)
+        # Until an upgrade is finalized, nodes take an empty selection for all devices, but not an absent one.
+        is_deliberate = flag(all_devices, "all_devices") or chosen.ListFields()
         plan = pb.RolloutPlan(
             desired=patches.dumps(patches.checked(desired, "desired")),
-            selection=selection_of(
-                prefix, labels=labels, where=where, differs=differs, silent_for=silent_for
-            ),
+            selection=chosen if is_deliberate else None,
             devices=_names(devices),
             growth=None if growth is None else real(growth, "growth"),
             rate=None if rate is None else real(rate, "rate"),
@@ -118,17 +122,16 @@ class Rollouts:
             standing=flag(standing, "standing"),
             **_canary(canary),
         )
-        return await self._start(name, plan, timeout_s, dry_run=dry_run)
+        request = pb.RolloutsStartRequest(
+            name=text(name, "name"), plan=plan, dry_run=flag(dry_run, "dry_run"), all_devices=all_devices
+        )
+        return await self._start(request, timeout_s)
 
-    async def _start(
-        self, name: str, plan: pb.RolloutPlan, timeout_s: float | None, *, dry_run: bool
-    ) -> Rollout:
+    async def _start(self, request: pb.RolloutsStartRequest, timeout_s: float | None) -> Rollout:
         if timeout_s is None:  # without a cluster, Start itself would try for minutes
             await self._call(pb.RolloutsListRequest(), None)
             timeout_s = START_S
-        request = pb.RolloutsStartRequest(
-            name=text(name, "name"), plan=plan, dry_run=flag(dry_run, "dry_run"), request_id=_random_id()
-        )
+        request.request_id = _random_id()
         return rollout_of((await self._call(request, timeout_s)).rollout)
 
     async def get(self, name: str, *, timeout_s: float | None = None) -> Rollout:

@@ -398,7 +398,7 @@ class DevicesUpdateResponse(_message.Message):
     """With `superseded`: the document's row version. 0 if it is not known."""
     @_builtins.property
     def changes(self) -> Global___DeviceChanges:
-        """What the update changed. Absent if `repeated` is true."""
+        """What the update changed. Absent if `repeated` is true, or if you may not read the device."""
 
     @_builtins.property
     def previous(self) -> Global___DeviceDocument:
@@ -667,6 +667,7 @@ class DevicesImportResponse(_message.Message):
     RESULT_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     result: Global___DevicesImportResponse.Result.ValueType
+    """If you may not read the device, an import that stores nothing does not tell you whether the values are the same."""
     version: _builtins.int
     """The document's version after the import. 0 if it is not known, as in DevicesUpdateResponse."""
     def __init__(
@@ -868,8 +869,7 @@ class DeviceDocument(_message.Message):
     """
     version: _builtins.int
     """The document's version. It starts at 1, and increases by 1 with each call that changes a section or resends a
-    field. If the namespace has an MQTT bridge, a document that is created again within 48 hours of its deletion
-    continues from its old version.
+    field. A document that is deleted and created again continues from its old version.
 
     The version jumps ahead after a restore, a recovery, a mirror's promotion or a copy. Until the next call for that
     device, listings then show a version that keeps increasing.
@@ -1040,12 +1040,18 @@ class DeviceSection(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     POINT_FIELD_NUMBER: _builtins.int
     FIELDS_FIELD_NUMBER: _builtins.int
+    PARTIAL_FIELD_NUMBER: _builtins.int
     json: _builtins.str
     """The section's content, as a JSON object."""
     revision: _builtins.int
     """The revision of the section's last change, or 0 if it was never changed. Revisions increase, but not consecutively."""
     point: _builtins.str
     """Pass this as `since` to Sync or Watch to receive only later changes."""
+    partial: _builtins.bool
+    """Only in `desired`: true if the settings were never given as a whole, by `replace`, a row or an import. They are
+    then only what patches have set, and the device or your database may have others. Merge them into the settings
+    that you have, and do not take a missing field as deleted.
+    """
     @_builtins.property
     def fields(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceField]:
         """When each field was last set. Returned by Get, and by listings with `with_fields`."""
@@ -1057,10 +1063,11 @@ class DeviceSection(_message.Message):
         revision: _builtins.int = ...,
         point: _builtins.str = ...,
         fields: _abc.Iterable[Global___DeviceField] | None = ...,
+        partial: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fields", b"fields", "json", b"json", "point", b"point", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fields", b"fields", "json", b"json", "partial", b"partial", "point", b"point", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

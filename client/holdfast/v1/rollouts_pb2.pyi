@@ -68,7 +68,7 @@ class RolloutPlan(_message.Message):
     """
     @_builtins.property
     def selection(self) -> _devices_pb2.DeviceSelection:
-        """Required unless `devices` is given. An empty selection means all devices."""
+        """Must have a criterion, unless you give `devices` or RolloutsStartRequest.all_devices."""
 
     @_builtins.property
     def devices(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -289,6 +289,7 @@ class RolloutsStartRequest(_message.Message):
     PLAN_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    ALL_DEVICES_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     name: _builtins.str
     """Follows the same rules as a namespace name."""
@@ -297,6 +298,10 @@ class RolloutsStartRequest(_message.Message):
     request_id: _builtins.str
     """An idempotency key: random, and at most 64 bytes. A retry with the same id and plan returns the rollout that the first
     attempt started. Without an id, that works only until the rollout has ended.
+    """
+    all_devices: _builtins.bool
+    """Selects every device of the namespace. The plan must then have neither a criterion nor `devices`. Until the upgrade
+    from 0.7.0 is finalized, send an empty `selection` too, which alone means the same until then.
     """
     @_builtins.property
     def plan(self) -> Global___RolloutPlan: ...
@@ -308,10 +313,11 @@ class RolloutsStartRequest(_message.Message):
         plan: Global___RolloutPlan | None = ...,
         dry_run: _builtins.bool = ...,
         request_id: _builtins.str = ...,
+        all_devices: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["plan", b"plan"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "name", b"name", "namespace", b"namespace", "plan", b"plan", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_devices", b"all_devices", "dry_run", b"dry_run", "name", b"name", "namespace", b"namespace", "plan", b"plan", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -41,7 +41,7 @@ class RolloutsStub:
     Start: _grpc.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsStartRequest, _rollouts_pb2.RolloutsStartResponse]
     """Starts a rollout. The call examines every selected device, so allow it several minutes (at most 10).
     If it returns INVALID, nothing was stored, and the error's `field` gives the cause:
-      "selection"    no device matches
+      "selection"    it is empty without `all_devices`, or no device matches
       "devices"      a listed device does not exist
       "desired/..."  the result would violate the schema or a limit for some device
       "overlap"      a rollout that has not ended sets one of these fields for one of these devices
@@ -73,7 +73,7 @@ class RolloutsAsyncStub(RolloutsStub):
     Start: _aio.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsStartRequest, _rollouts_pb2.RolloutsStartResponse]  # type: ignore[assignment]
     """Starts a rollout. The call examines every selected device, so allow it several minutes (at most 10).
     If it returns INVALID, nothing was stored, and the error's `field` gives the cause:
-      "selection"    no device matches
+      "selection"    it is empty without `all_devices`, or no device matches
       "devices"      a listed device does not exist
       "desired/..."  the result would violate the schema or a limit for some device
       "overlap"      a rollout that has not ended sets one of these fields for one of these devices
@@ -108,7 +108,7 @@ class RolloutsServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_rollouts_pb2.RolloutsStartResponse, _abc.Awaitable[_rollouts_pb2.RolloutsStartResponse]]:
         """Starts a rollout. The call examines every selected device, so allow it several minutes (at most 10).
         If it returns INVALID, nothing was stored, and the error's `field` gives the cause:
-          "selection"    no device matches
+          "selection"    it is empty without `all_devices`, or no device matches
           "devices"      a listed device does not exist
           "desired/..."  the result would violate the schema or a limit for some device
           "overlap"      a rollout that has not ended sets one of these fields for one of these devices

@@ -126,6 +126,10 @@ def _plain(digits: str, decimal: str) -> str:
 
 def _number(cell: str, plain: str, kind: str) -> int | float:
     number = int(plain) if plain.lstrip("-+").isdigit() else float(plain)
+    if isinstance(number, float) and patches.loses_digits(plain):
+        raise TextError(
+            f"{cell} would be rounded to {number}", "write that, or end the column's name with :text"
+        )
     if kind != "auto" or (_SCIENTIFIC.fullmatch(plain) and number < 10**_ROUNDED_FROM):
         return number
     if plain not in (repr(number), f"{number:.{len(plain.partition('.')[2])}f}".rstrip("0")):
@@ -136,12 +140,17 @@ def _number(cell: str, plain: str, kind: str) -> int | float:
 
 
 def _json(cell: str) -> Any:
+    text = f'{{"cell":{cell}}}'
     try:
-        (value,) = patches.parsed(f'{{"cell":{cell}}}', "cell").values()
+        (value,) = patches.parsed(text, "cell").values()
     except (HoldfastError, ValueError):
         raise TextError(
             f"{shown(cell)} is not JSON", "correct it, or end the column's name with :text"
         ) from None
+    try:
+        patches.check_digits(text, "cell")
+    except HoldfastError as error:
+        raise RowError(error.message.partition(": ")[2]) from None
     return value
 
 

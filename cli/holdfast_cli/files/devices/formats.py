@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator
-from decimal import Decimal
 from typing import Any, Final, NoReturn
 
 from holdfast._shared.documents import patches
@@ -45,7 +44,6 @@ PAGE: Final = re.compile(
 _SECTIONS: Final = ("desired", "reported")
 _NAMES: Final = ("thingName", "thing_name", "thing", "device", "deviceId", "name", "id")
 _TOPIC: Final = re.compile(r"\$aws/things/([^/]+)/shadow(?:/name/([^/]+))?/(get/accepted|update/documents)")
-_DOUBLE_DIGITS: Final = 15
 
 # These fields are imported, or only describe the response, the connection or the copy that was read.
 _SHADOW_FIELDS: Final = frozenset(
@@ -79,7 +77,7 @@ class Formats:
     def __init__(self, warn: WarningCallback) -> None:
         self._warn = warn
         self._pages_go_on: set[bool] = set()
-        self._has_rounded = self.is_more_announced = False
+        self._rounded, self.is_more_announced = "", False
         self.decoder = json.JSONDecoder(object_pairs_hook=_unique, parse_float=self._float)
 
     @property
@@ -96,9 +94,7 @@ class Formats:
             raise RowError("a device must be a JSON object", f"not {shown(value)}")
         self.is_more_announced = value.get(MORE) is True
         yield from self._recognised(value, name_of_file)
-        if self._has_rounded:
-            self._has_rounded = False
-            self._warn("rounded: numbers with more digits than a double has")
+        self._check_digits()
 
     def names(self, value: Any) -> Iterator[str]:
         """Yields the device names in one JSON value of a list, or raises RowError."""
@@ -145,11 +141,15 @@ class Formats:
         return rows
 
     def _float(self, text: str) -> float:
-        number = float(text)
-        may_round = len(text) > _DOUBLE_DIGITS or (not number and text.strip("-0."))
-        if may_round and (not number or Decimal(text) != Decimal(repr(number))):
-            self._has_rounded = True
-        return number
+        if patches.loses_digits(text):
+            self._rounded = text
+        return float(text)
+
+    def _check_digits(self) -> None:
+        """Raises RowError if the decoder has rounded a number since the last check."""
+        rounded, self._rounded = self._rounded, ""
+        if rounded:
+            raise RowError(patches.rounding_text(rounded))
 
     def _leave_out(self, value: Json, known: Iterable[str]) -> None:
         for name in sorted(value.keys() - known):

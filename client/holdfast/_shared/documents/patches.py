@@ -7,11 +7,12 @@ import json
 import math
 import re
 import struct
+import sys
 import unicodedata
 from collections.abc import Iterable, Iterator, Mapping
 from decimal import Decimal
 from functools import cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
 from holdfast.errors import InvalidError, Reason
@@ -32,6 +33,8 @@ _SMALL_BYTES: Final = BYTES_MAX // 2  # no other spelling of its numbers doubles
 _WORD: Final = 1 << 63
 _SHAPES: Final = bytes.maketrans(b"123456789[", b"000000000{")
 _LONG_NUMBER: Final = b"0" * 300  # a shorter one cannot exceed INTEGER_BITS_MAX
+_DOUBLE_DIGITS: Final = 15  # a double keeps this many of any number
+_MAY_LOSE_DIGITS: Final = re.compile(r"[0-9](?:[0-9.]{15}|[eE]-[0-9]{3})")
 _HALF_CHARACTER: Final = re.compile("[\ud800-\udfff]")
 # JSONEncoder.encode builds this again for each call, which takes as long as encoding ten fields.
 _encode: Final = json.encoder.c_make_encoder(  # type: ignore[attr-defined]
@@ -105,6 +108,12 @@ class _Twice:
     """Marks a duplicate name in an object, so that `checked` can report its path."""
 
 
+class _Rounded(NamedTuple):
+    """Marks a number that loses digits, so that `checked` can report its path."""
+
+    literal: str
+
+
 def _object(pairs: list[tuple[str, Any]]) -> Json:
     members = dict(pairs)
     if len(members) < len(pairs):
@@ -175,8 +184,8 @@ def _copy(value: Any, path: tuple[object, ...], seen: Iterator[int]) -> Any:
         raise invalid(where(path[:1]), f"has more than {BYTES_MAX} bytes")
     if value is None or isinstance(value, (str, int, float)):
         return _scalar(value, path)
-    if isinstance(value, Decimal):
-        return _scalar(number_of(value), path)
+    if isinstance(value, (Decimal, _Rounded)):
+        return _exact_number(value, path)
     if value is _Twice:
         raise invalid(where(path), "is given twice")
     if len(path) > LEVELS_MAX:
@@ -200,6 +209,47 @@ def number_of(value: Decimal) -> int | float:
     if value.is_nan():
         return math.nan
     return int(value) if math.isfinite(value) and value == value.to_integral_value() else float(value)
+
+
+def is_exact(value: Decimal) -> bool:
+    """Returns whether `number_of` keeps all digits of a finite number."""
+    number = number_of(value)
+    return value in (Decimal(number), Decimal(repr(number)))
+
+
+def _exact_number(value: Decimal | _Rounded, path: tuple[object, ...]) -> Any:
+    if isinstance(value, _Rounded):
+        raise invalid(where(path), rounding_text(value.literal))
+    number = _scalar(number_of(value), path)
+    if not is_exact(value):
+        raise invalid(where(path), rounding_text(str(value)))
+    return number
+
+
+def loses_digits(literal: str) -> bool:
+    """Returns whether a number with a point or an exponent has digits that a double lacks.
+
+    A double that was printed at length has none, such as C's 0.10000000000000001.
+    """
+    number = float(literal)
+    if not math.isfinite(number) or (len(literal) <= _DOUBLE_DIGITS and abs(number) >= sys.float_info.min):
+        return False
+    if not number:
+        return bool(literal.lower().partition("e")[0].strip("+-0."))
+    written = Decimal(literal)
+    digits = "".join(map(str, written.as_tuple().digits)).rstrip("0")
+    return written not in (Decimal(repr(number)), Decimal(f"{number:.{len(digits) - 1}e}"))
+
+
+def rounding_text(literal: str) -> str:
+    """Returns the error message for a number that a double would round."""
+    return f"{literal[:60]} would be rounded to {float(literal)}: write that, or a string to keep all digits"
+
+
+def check_digits(text: str, section: str) -> None:
+    """Raises INVALID if `parsed` has rounded a number of this text."""
+    if _MAY_LOSE_DIGITS.search(text):
+        checked(json.loads(text, parse_float=lambda it: _Rounded(it) if loses_digits(it) else 0), section)
 
 
 def _check_name(name: object, path: tuple[object, ...]) -> None:
@@ -233,8 +283,13 @@ def check_count(count: int, section: str, verb: str = "has") -> None:
 
 
 def patch_of(text: str, section: str) -> Json:
-    """Parses the patch of a request and checks all limits."""
+    """Parses the patch of a request and checks all limits.
+
+    A report may be rounded, because a device whose syncs were refused would get no settings.
+    """
     patch = parsed(within_size(text, section), section)
+    if section == "desired":
+        check_digits(text, section)
     _check_fields(patch, text, section)
     return patch
 

@@ -262,3 +262,10 @@ def test_a_reset_of_no_field_is_refused(client, paths):
 
     with pytest.raises(holdfast.InvalidError, match="paths"):
         client.devices.reset("d", paths)
+
+
+@pytest.mark.parametrize("digits", ["12345678901234567.89", "0.10000000000000001", "1e-400"])
+def test_a_decimal_that_would_be_rounded_is_refused(client, digits):
+    with pytest.raises(holdfast.InvalidError, match="would be rounded") as refused:
+        client.devices.update("d", {"a": [Decimal(digits)]})
+    assert (refused.value.field, client.devices.get("d")) == ("desired/a/0", None)

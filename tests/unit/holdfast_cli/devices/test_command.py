@@ -206,12 +206,16 @@ def test_a_file_that_is_no_patch_is_refused_with_its_cause(console, text, cause)
 
 
 def test_what_a_file_loses_is_named(console):
-    """Azure's bookkeeping, and digits beyond a double."""
-    said = device(
-        console, "set new --file -", '{"$metadata": {}, "$version": 4, "a": 1.10, "b": 1e-400}'
-    ).stderr
-    assert ("$metadata and $version" in said, "1e-400 becomes 0.0" in said) == (True, True)
-    assert desired(console, "new") == {"a": 1.1, "b": 0.0}
+    said = device(console, "set new --file -", '{"$metadata": {}, "$version": 4, "a": 1.10}').stderr
+    assert "$metadata and $version" in said
+    assert desired(console, "new") == {"a": 1.1}
+
+
+def test_a_number_that_would_lose_digits_is_refused(console):
+    before = desired(console)
+    refused = device(console, "set lamp-1 --file -", '{"a": [1e-400]}')
+    assert "desired/a/0: 1e-400 would be rounded to 0.0" in refused.stderr
+    assert (refused.exit_code, desired(console)) == (2, before)
 
 
 def test_a_row_version_replaces_the_settings_unless_it_is_older(console):

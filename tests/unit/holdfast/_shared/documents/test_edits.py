@@ -188,3 +188,22 @@ def test_a_bad_import_stores_nothing(client, given, field):
     with pytest.raises(holdfast.InvalidError) as refused:
         imported(client, *given)
     assert (refused.value.field, client.devices.get("d")) == (field, None)
+
+
+@pytest.mark.parametrize("number", ["0.12345678901234567891", "9007199254740993.0", "1e-400", "1.2345e-322"])
+def test_a_setting_that_a_double_would_round_is_refused_but_a_report_is_not(client, number):
+    text = f'{{"a": {number}}}'
+    for method, fields in (
+        ("Update", {"desired": text}),
+        ("Update", {"row": {"version": 1, "desired": text}}),
+        ("Import", {"document": {"desired": {"json": text}}}),
+    ):
+        with pytest.raises(holdfast.InvalidError, match=r"desired/a: .* would be rounded"):
+            call(client, method, **fields)
+    call(client, "Sync", reported=text)
+
+
+@pytest.mark.parametrize("number", ["0.10000000000000001", "21.299999237060547", "1.50000000000000000000"])
+def test_a_double_may_be_printed_at_any_length(client, number):
+    call(client, "Update", desired=f'{{"a": {number}, "b": "0.12345678901234567891"}}')
+    assert client.devices.get_desired("d")["a"] == float(number)

@@ -20,3 +20,11 @@ def test_an_ordinary_exponent_is_a_number(cell):
 def test_what_may_be_an_id_or_would_lose_its_value_is_refused(cell):
     with pytest.raises(RowError, match=r"rounded|would become"):
         value_of(cell, "auto", "", has_commas=False)
+
+
+@pytest.mark.parametrize(
+    ("cell", "kind"), [("0.12345678901234567891", "number"), ("[0.12345678901234567891]", "auto")]
+)
+def test_a_number_with_more_digits_than_a_double_is_refused(cell, kind):
+    with pytest.raises(RowError, match="would be rounded"):
+        value_of(cell, kind, "", has_commas=True)

@@ -224,14 +224,13 @@ def test_json_is_read_in_any_pieces_and_any_cut_is_noticed(indent):
         assert "cut off" in values(text[:at])[-1]
 
 
-def test_a_number_that_loses_digits_is_reported(saved):
+def test_a_number_that_loses_digits_is_refused(saved):
     """Whole numbers keep all of theirs."""
-    entries, _, remarks = read(
-        saved('{"state":{"desired":{"a":0.12345678901234567890,"b":9007199254740993}}}')
-    )
+    entries, mistakes, _ = read(saved('{"state":{"desired":{"b":9007199254740993}}}'))
+    assert (entries[0].desired, mistakes) == ({"b": 9007199254740993}, "")
 
-    assert entries[0].desired["b"] == 9007199254740993
-    assert remarks[-1].startswith("rounded")
+    _, mistakes, _ = read(saved('{"state":{"desired":{"a":0.12345678901234567890}}}'))
+    assert "0.12345678901234567890 would be rounded" in mistakes
 
 
 @pytest.mark.parametrize(
