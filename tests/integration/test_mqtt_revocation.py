@@ -127,7 +127,8 @@ def test_a_node_without_tls_tells_the_keys_while_the_placement_group_is_down(tmp
     try:
         cluster.start(init=True)
         all_connected(cluster)
-        command(cluster, "certs revoke --device lamp")
+        assert "access control is off" in command(cluster, "certs revoke --device other", 3)["error"]
+        command(cluster, "certs revoke --device lamp --bridges-only")
         eventually(lambda: not command(cluster, "auth status")["nodes_behind"], "all nodes have it")
         for number in (1, 2):
             cluster.nodes[number].kill()

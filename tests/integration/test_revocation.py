@@ -204,9 +204,33 @@ def test_a_certificate_with_an_id_begins_and_ends_with_its_member(cluster):
             cluster.nodes.pop(3).kill()
             eventually(lambda: "error" not in cluster.run("node remove 3", None), "node 3 is removed")
             assert watch.end()[0] == "UNAVAILABLE"
-        is_refused(put, PUT, "node 3, which is not a member")
         again = placement_pb2.JoinClusterRequest(address="127.0.0.1:1", incarnation=1, program_level=99)
+        is_refused(PlacementStub(channel).JoinCluster, again, "the certificate is revoked")
+        (revoked,) = (row for row in cluster.run("certs revoked") if row["name"].startswith("node 3 at"))
+        cluster.run(f"certs unrevoke {revoked['key']}")
+        is_refused(put, PUT, "node 3, which is not a member")
         is_refused(PlacementStub(channel).JoinCluster, again, "this would be node 4")
+
+
+def test_the_certificate_of_a_deleted_user_is_not_that_of_the_next_one(cluster):
+    """On each node, so also where the call is forwarded. One that is issued at once afterwards works."""
+    turn_rights_on(cluster)
+    cluster.run("user create alex --role admin")
+    with ExitStack() as stack:
+
+        def puts():
+            tls = cluster.certificates.client("alex")
+            return [CacheStub(stack.enter_context(node.channel(tls))).Put for node in cluster.nodes.values()]
+
+        old = puts()
+        cluster.run("user delete alex")
+        cluster.run("user create alex --role admin")
+        cluster.settle()
+
+        for put in old:
+            assert "from before the user alex was deleted" in refusal(put, PUT)
+        for put in puts():
+            put(PUT, timeout=30)
 
 
 def test_a_certificate_for_another_host_can_only_join_there(cluster):

@@ -79,7 +79,7 @@ def test_the_first_example_of_the_guide_creates_its_namespace(cluster, admin):
     assert admin.get_namespace("sensors") is not None
 
 
-def test_a_namespace_that_inherits_rights_is_warned_of(cluster, admin, caplog):
+def test_a_namespace_does_not_inherit_rights(cluster, admin, caplog):
     """The next tenant of a name may be another. The administrator of one namespace can change it."""
     admin.create_namespace("tenant")
     token = cluster.user("former", "admin -n tenant")
@@ -92,7 +92,9 @@ def test_a_namespace_that_inherits_rights_is_warned_of(cluster, admin, caplog):
 
     admin.create_namespace("tenant")
 
-    assert "have permissions on this one, through the roles former" in caplog.text
+    assert "is removed: role former (admin)" in caplog.text
+    with pytest.raises(holdfast.PermissionDeniedError), cluster.connect(token, namespace="tenant") as former:
+        former.get("k")
 
 
 def test_sizes_that_the_user_may_not_see_are_none(cluster, admin):

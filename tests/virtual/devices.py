@@ -76,8 +76,8 @@ async def credential(access, name, permission, prefix=b"", device=""):
     await access.SetUser(access_pb2.SetUserRequest(name=name, create=True, grant=[name]))
     if device:
         created = await access.CreateDeviceToken(
-            access_pb2.CreateDeviceTokenRequest(user=name, device=device)
+            access_pb2.CreateDeviceTokenRequest(user=name, device=device, never_expires=True)
         )
     else:
-        created = await access.CreateToken(access_pb2.CreateTokenRequest(user=name))
+        created = await access.CreateToken(access_pb2.CreateTokenRequest(user=name, never_expires=True))
     return (("authorization", f"Bearer {created.secret}"),)

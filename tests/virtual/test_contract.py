@@ -689,7 +689,7 @@ async def token_of_user(cluster, *grants: tuple[str, str]) -> str:
     ]
     await access.SetRole(access_pb2.SetRoleRequest(name="team", create=True, grant=permissions))
     await access.SetUser(access_pb2.SetUserRequest(name="team", create=True, grant=["team"]))
-    secret = (await access.CreateToken(access_pb2.CreateTokenRequest(user="team"))).secret
+    secret = (await access.CreateToken(access_pb2.CreateTokenRequest(user="team", never_expires=True))).secret
     await access.EnableAccess(access_pb2.EnableAccessRequest())
     await asyncio.sleep(1)
     return secret

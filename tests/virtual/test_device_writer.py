@@ -224,7 +224,7 @@ async def test_an_update_has_its_author_and_a_held_one_needs_the_permission_at_i
     access = AccessStub(cluster.stubs(1).channel)
     writer, reader = await credential(access, "writer", "WRITE"), await credential(access, "reader", "READ")
     await access.SetUser(access_pb2.SetUserRequest(name="owner", create=True, grant=["admin"]))
-    token = await access.CreateToken(access_pb2.CreateTokenRequest(user="owner"))
+    token = await access.CreateToken(access_pb2.CreateTokenRequest(user="owner", never_expires=True))
     settings = {"name": SPACE, "keep_authors": True}
     await access.SetNamespaceAccess(access_pb2.SetNamespaceAccessRequest(namespace=settings))
     await access.EnableAccess(access_pb2.EnableAccessRequest())

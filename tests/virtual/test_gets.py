@@ -276,7 +276,7 @@ async def reader_of(cluster, prefixes):
     ]
     await access.SetRole(access_pb2.SetRoleRequest(name="some", create=True, grant=rights))
     await access.SetUser(access_pb2.SetUserRequest(name="some", create=True, grant=["some"]))
-    secret = (await access.CreateToken(access_pb2.CreateTokenRequest(user="some"))).secret
+    secret = (await access.CreateToken(access_pb2.CreateTokenRequest(user="some", never_expires=True))).secret
     await access.EnableAccess(access_pb2.EnableAccessRequest())
     return (("authorization", f"Bearer {secret}"),)
 

@@ -262,7 +262,7 @@ async def test_the_token_of_a_device_names_no_key_but_its_own(cluster):
     )
     await access.SetRole(access_pb2.SetRoleRequest(name="devices", create=True, grant=[right]))
     await access.SetUser(access_pb2.SetUserRequest(name="lamp", create=True, grant=["devices"]))
-    secret = (await access.CreateToken(access_pb2.CreateTokenRequest(user="lamp"))).secret
+    secret = (await access.CreateToken(access_pb2.CreateTokenRequest(user="lamp", never_expires=True))).secret
     await access.EnableAccess(access_pb2.EnableAccessRequest())
     stub, metadata = cluster.stubs(1).devices, [("authorization", f"Bearer {secret}")]
     asked = {"namespace": SPACE, "device": "lamp", "with_token": True}

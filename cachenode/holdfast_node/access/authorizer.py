@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 
 from holdfast._shared import system
 from holdfast._shared.device_names import SignedToken, revocation_key, signed_bytes
-from holdfast._shared.network.revoked import Revoked
+from holdfast._shared.network.revoked import Revoked, issued_ms_of
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import access_pb2 as pb
 
@@ -241,10 +241,30 @@ class Authorizer:
 
     def _checked(self, claim: Claim) -> Identity:
         identity = self._by_token(claim) if claim.token_id else self._by_name(claim.name, claim.device)
-        if key := self.revoked.find(claim.keys.split(",")):
+        keys = claim.keys.split(",")
+        if key := self.revoked.find(keys):
             message = f"the certificate is revoked (key {key}): connect with another one"
             return identity._replace(grants=None, error_message=message, is_blocked=True)
-        return identity if self.enabled else identity._replace(grants=EVERYTHING)
+        if not self.enabled:
+            return identity._replace(grants=EVERYTHING)
+        if identity.grants is not None and (deletion := self._deletion_of(claim, keys)):
+            message = (
+                f"the certificate is from before the user {deletion.user} was deleted (revocation"
+                f" {deletion.key}): get a new one, from `holdfast certs client --replace` and not by renewal"
+            )
+            return identity._replace(grants=None, error_message=message)
+        return identity
+
+    def _deletion_of(self, claim: Claim, keys: list[str]) -> pb.Revocation | None:
+        """Returns the revocation of a deleted user, if the claim rests on one of that user's certificates."""
+        if claim.token_id or claim.name in (NODE, JOINING, LOCAL) or not self.revoked.users:
+            return None
+        issued_ms = issued_ms_of(keys)
+        if issued_ms is None:  # a node of 0.7.0 has forwarded the call
+            return None
+        names = self.table.names_for(claim.device if claim.name == ANONYMOUS else claim.name)
+        deletions = filter(None, map(self.revoked.users.get, names))
+        return next((each for each in deletions if issued_ms < each.issued_before_ms), None)
 
     def _by_name(self, name: str, device: str) -> Identity:
         identity = self._as_device(name, device) if device else self._as_user(name)

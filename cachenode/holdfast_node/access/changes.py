@@ -24,6 +24,7 @@ from holdfast.v1 import access_pb2 as pb
 
 from holdfast_node.access import table as t
 from holdfast_node.access.table import NAMESPACE, REVOKED, ROLE, TOKEN, USER, AccessTable
+from holdfast_node.feature_levels import LEVEL_MAX, SAFE_DEFAULTS_LEVEL
 
 ROWS_MAX: Final = 20_000
 """The maximum number of rows of all kinds together.
@@ -39,6 +40,7 @@ PUBLIC_KEY_BYTES: Final = 32
 REFUSE_AFTER_MS_MIN: Final = 2000
 YEAR_MS: Final = 365 * 86_400_000
 TTL_MS_MAX: Final = 100 * YEAR_MS
+_CHARACTER_BYTES_MAX: Final = 4
 # Without a separator, the prefix of device-1 would contain the keys of device-10.
 _OPEN_NAME: Final = re.compile(rb"\{user\}(?:[A-Za-z0-9._@{-]|\Z)")
 _OTHER_PLACEHOLDER: Final = re.compile(rb"\{(?!user\})(?i:user|username|name|caller|device|id)\}")
@@ -51,11 +53,14 @@ class Change:
     raises HoldfastError if the change is not allowed.
     """
 
-    def __init__(self, table: AccessTable, namespaces: Collection[str], now_ms: int) -> None:
+    def __init__(
+        self, table: AccessTable, namespaces: Collection[str], now_ms: int, level: int = LEVEL_MAX
+    ) -> None:
         self.rows: dict[str, bytes] = {}
         self._table = table
         self._namespaces = namespaces
         self._now_ms = now_ms
+        self._level = level
 
     def _put(self, kind: str, name: str, message: Any) -> None:
         data = message.SerializeToString()
@@ -150,6 +155,19 @@ class Change:
         self._put(NAMESPACE, wanted.name, settings)
         return {"namespace": settings}
 
+    def forget_namespace(self, name: str) -> list[str]:
+        """Removes the permissions and settings that name a namespace, and returns a description of each."""
+        removed = []
+        for role in sorted(self._table.each(ROLE), key=attrgetter("name")):
+            if rights := [right for right in role.rights if right.namespace == name]:
+                kept = [right for right in role.rights if right.namespace != name]
+                self._put(ROLE, role.name, pb.Role(name=role.name, rights=kept))
+                removed.append(f"role {role.name} ({', '.join(map(_right_text, rights))})")
+        if NAMESPACE + name in self._table.rows:
+            self.rows[NAMESPACE + name] = b""
+            removed.append("the settings of `holdfast auth namespace`")
+        return removed
+
     def _check_namespace(self, name: str) -> None:
         if name not in self._namespaces:
             message = (
@@ -180,14 +198,25 @@ class Change:
         if len(user.roles) > ROLES_MAX:
             raise _invalid("grant", f"a user has at most {ROLES_MAX} roles")
         self._put(USER, user.name, user)
+        if request.create:
+            self._inherit_deletion(user.name)
         return {"user": user}
+
+    def _inherit_deletion(self, name: str) -> None:
+        """Keeps the certificates of a deleted wildcard user from a new user that takes precedence over it."""
+        deleted = self._table.revoked().users
+        deletions = filter(None, map(deleted.get, self._table.names_for(name)))
+        latest = max(deletions, key=attrgetter("issued_before_ms"), default=None)
+        if latest is not None and latest.user != name:
+            self.revoke_issued(latest.issued_before_ms, user=name)
 
     def delete_user(self, request: pb.DeleteUserRequest) -> dict[str, Any]:
         user = existing(self._table, USER, request.name)
         self.rows[USER + user.name] = b""
         for token in self._table.each(TOKEN):
             if token.user.startswith(user.name.rstrip(t.ALL)) and self._table.user_named(token.user) == user:
-                self.rows[TOKEN + token.id] = b""
+                self._end_token(token)
+        self.revoke_issued(self._now_ms + 1, user=user.name)
         other = self._table.changed(self.rows).user_of(user.name)
         return {"user": user, "falls_back_to": other.name if other is not None else ""}
 
@@ -279,6 +308,12 @@ class Change:
         """Validates the request and returns a token that has no id or hash yet."""
         if device and REVOKED + revocation_key(device) in self._table.rows:
             raise _refused(f"device {device[:80]!r} is revoked: see `holdfast certs unrevoke --device`")
+        if request.ttl_ms and request.never_expires:
+            raise _invalid("ttl_ms", "cannot be combined with never_expires: give only one of them")
+        if not (request.ttl_ms or request.never_expires) and self._level >= SAFE_DEFAULTS_LEVEL:
+            raise _invalid(
+                "ttl_ms", "is required: give the token's lifetime, or set never_expires (`--ttl never`)"
+            )
         if request.ttl_ms > TTL_MS_MAX:
             raise _invalid("ttl_ms", f"may be {TTL_MS_MAX}, is {request.ttl_ms}")
         if len(request.description.encode()) > DESCRIPTION_BYTES_MAX or not request.description.isprintable():
@@ -322,26 +357,33 @@ class Change:
         if not token.signs:
             if device not in ("", token.device):
                 raise _invalid("device", f"token {token.id} does not belong to {device[:80]!r}")
-            self.rows[TOKEN + token.id] = b""
+            self._end_token(token)
         elif bool(device) == request.all_devices:
             raise _refused(f"many devices share the id {token.id}: give --device NAME or --all-devices")
         elif device:
             if name_error := device_name_error(device, token.user):
                 raise _invalid("device", name_error)
-            self._revoke(revocation_key(device, token.id), f"token {token.id} of {device}")
+            self.revoke(revocation_key(device, token.id), f"token {token.id} of {device}")
             token.device = device
         else:
-            self.rows[TOKEN + token.id] = b""
-            self._revoke(token.sha256.hex(), f"tokens {token.id}")  # or the key's next use would revive them
-            for each in self._table.each(REVOKED):
-                if each.name.startswith(f"token {token.id} of "):
-                    self.rows[REVOKED + each.key] = b""
+            self._end_token(token)
         return {"token": without_hash(token)}
 
-    def _revoke(self, key: str, name: str, earlier_than: pb.IssuedCertificate | None = None) -> pb.Revocation:
+    def _end_token(self, token: pb.ApiToken) -> None:
+        """Removes a token, or a signing key with all its tokens."""
+        self.rows[TOKEN + token.id] = b""
+        if not token.signs:
+            return
+        self.revoke(token.sha256.hex(), f"tokens {token.id}")  # or the key's next use would revive them
+        for each in self._table.each(REVOKED):
+            if each.name.startswith(f"token {token.id} of "):
+                self.rows[REVOKED + each.key] = b""
+
+    def revoke(self, key: str, name: str, **scope: Any) -> pb.Revocation:
+        """Adds a revocation, unless its key is revoked already. `scope` has its further fields."""
         name = name.encode()[:DESCRIPTION_BYTES_MAX].decode(errors="ignore")
         revocation = self._table.get(REVOKED, key) or pb.Revocation(
-            key=key, name=name, revoked_ms=self._now_ms, earlier_than=earlier_than
+            key=key, name=name, revoked_ms=self._now_ms, **scope
         )
         self._put(REVOKED, key, revocation)
         return revocation
@@ -352,8 +394,33 @@ class Change:
         if len(request.name.encode()) > DESCRIPTION_BYTES_MAX or not request.name.isprintable():
             raise _invalid("name", f"may have {DESCRIPTION_BYTES_MAX} bytes of printable text")
         revocation = revocation_of(request)
+        self._check_enforceable(request)
         earlier_than = revocation.earlier_than if request.earlier_than else None
-        return {"revocation": self._revoke(revocation.key, request.name, earlier_than)}
+        return {"revocation": self.revoke(revocation.key, request.name, earlier_than=earlier_than)}
+
+    def _check_enforceable(self, request: pb.RevokeCertificateRequest) -> None:
+        """Refuses to revoke a device that the nodes would go on serving, unless the caller knows that."""
+        could_say = request.HasField("bridges_only") or self._level >= SAFE_DEFAULTS_LEVEL
+        if could_say and _is_for_device(request) and not (self._table.enabled or request.bridges_only):
+            raise _refused(
+                f"access control is off, so the nodes would still serve {request.name}: run `holdfast auth"
+                " enable` first, or revoke its certificate with `holdfast certs revoke FILE`. If it connects"
+                " only through MQTT, add --bridges-only (bridges_only)"
+            )
+
+    def revoke_issued(self, before_ms: int, *, user: str = "", host: str = "") -> None:
+        """Revokes the certificates of a user or a host that were issued before a time.
+
+        A user or host has one such revocation, whose time never goes back.
+        """
+        for each in self._table.each(REVOKED):
+            if (each.user, each.host) == (user, host):
+                before_ms = max(before_ms, each.issued_before_ms)
+                self.rows[REVOKED + each.key] = b""
+        name = f"user {user}" if user else f"host {host}"
+        key = hashlib.sha256(f"{name} before {before_ms}".encode()).hexdigest()
+        self.rows.pop(REVOKED + key, None)  # it may be the one that exists
+        self.revoke(key, name, user=user, host=host, issued_before_ms=before_ms)
 
     def unrevoke_certificate(self, request: pb.UnrevokeCertificateRequest) -> dict[str, Any]:
         revocation = self._table.get(REVOKED, _checked_key(request.key))
@@ -381,6 +448,12 @@ def revocation_of(request: pb.RevokeCertificateRequest) -> pb.Revocation:
     return pb.Revocation(key=hashlib.sha256(request.earlier_than).hexdigest(), earlier_than=issued)
 
 
+def _is_for_device(request: pb.RevokeCertificateRequest) -> bool:
+    kind, _, device = request.name.partition(" ")
+    may_be_cut = len(request.name.encode()) > DESCRIPTION_BYTES_MAX - _CHARACTER_BYTES_MAX
+    return kind == "device" and (may_be_cut or request.key == revocation_key(device))
+
+
 def _checked_key(key: str) -> str:
     if not re.fullmatch("[0-9a-f]{64}", key):
         raise _invalid("key", "must be the SHA-256 of a public key, as 64 of 0-9 a-f")
@@ -399,6 +472,12 @@ def without_hash(token: pb.ApiToken) -> pb.ApiToken:
     """Clears the token's hash so that it can be shown to a caller, and returns the token."""
     token.ClearField("sha256")
     return token
+
+
+def _right_text(right: pb.Right) -> str:
+    permission = pb.Right.Permission.Name(right.permission).removeprefix("PERMISSION_").lower()
+    prefix = right.prefix.decode(errors="backslashreplace")
+    return f"{permission} on {prefix[:80]!r}" if prefix else permission
 
 
 def _check_own_role(name: str) -> None:

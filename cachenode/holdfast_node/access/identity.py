@@ -102,12 +102,13 @@ class Trust(NamedTuple):
             why_no_node = "lacks the key usage serverAuth or clientAuth: a node needs both"
         if ca not in self.client_cas:
             why_no_user = "is signed by the CA of the nodes: clients need one of tls.client_ca_file"
+        hosts, ids = (*dns, *addresses), self._ids([*common[-1:], *dns])
         return Certificate(
-            keys=keys_of(chain),
+            keys=keys_of(chain, hosts if ids else ()),
             common_name=common[-1] if common else "",
-            hosts=(*dns, *addresses),
+            hosts=hosts,
             valid_until=min(map(self.expiry_of, chain)),
-            ids=self._ids([*common[-1:], *dns]),
+            ids=ids,
             why_no_node=why_no_node,
             why_no_user=why_no_user,
             device_uris=tuple(uri for kind, uri in others if kind == "URI" and uri.startswith(URI_START)),

@@ -3,6 +3,7 @@
     enabled          present while access control is on
     user/NAME  role/NAME  token/ID  namespace/NAME      the messages of access.proto
     revoked/KEY      holdfast.v1.Revocation
+    deleted/NAME     the `home` of a deleted namespace that roles or settings still name, in decimal
     restore          holdfast.v1.Restore: the namespaces that are closed to clients
     restored         the id of the last restore that has ended, and how
     recovered        holdfast_node.v1.RecoveryAttempt: the nodes that recoveries have given up
@@ -14,6 +15,7 @@ decoded only when it is needed. changes.py decides which changes are allowed.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from itertools import chain
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
@@ -24,6 +26,7 @@ from holdfast.v1 import backup_pb2
 
 ENABLED, RESTORE, RESTORED, RECOVERED = "enabled", "restore", "restored", "recovered"
 USER, ROLE, TOKEN, NAMESPACE, REVOKED = "user/", "role/", "token/", "namespace/", "revoked/"
+DELETED: Final = "deleted/"
 READ, WRITE = pb.Right.PERMISSION_READ, pb.Right.PERMISSION_WRITE
 ADMIN, MONITOR = pb.Right.PERMISSION_ADMIN, pb.Right.PERMISSION_MONITOR
 DEVICE, CONSUME = pb.Right.PERMISSION_DEVICE, pb.Right.PERMISSION_CONSUME
@@ -121,12 +124,17 @@ class AccessTable(NamedTuple):
         return self.user_of(name) if user is None else user
 
     def _covering(self, name: str) -> pb.User | None:
-        patterns = (name[:length] + ALL for length in range(min(len(name), 63), -1, -1))
-        user_name = (
-            name if USER + name in self.rows else next((p for p in patterns if USER + p in self.rows), "")
-        )
+        *_, user_name = self.names_for(name)
         user: pb.User | None = self.get(USER, user_name)
         return user
+
+    def names_for(self, name: str) -> Iterator[str]:
+        """Yields the name and the patterns that cover it, by precedence, up to the first that is a user."""
+        patterns = (name[:length] + ALL for length in range(min(len(name), 63), -1, -1))
+        for each in chain([name], patterns):
+            yield each
+            if USER + each in self.rows:
+                return
 
     def permissions_of(self, user: pb.User) -> list[pb.Right]:
         """Returns the permissions of all the user's roles."""

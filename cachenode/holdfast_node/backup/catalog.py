@@ -40,7 +40,7 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.methods import Handler
-from holdfast_node.rpc.placement import convert
+from holdfast_node.rpc.placement import convert, name_reuse
 from holdfast_node.rpc.placement.access_service import AccessWriter
 from holdfast_node.rpc.placement.leader import LeaderAction, Leading
 
@@ -221,12 +221,13 @@ class CatalogCalls:
             if isinstance(command, Refusal):
                 raise convert.refusal(command)
             await self._check_empty(leading, restore, namespace.name)
+            removed = await name_reuse.before_restore(self._writer, leading, namespace)
             restore.staged[:] = sorted({*restore.staged, namespace.name})
             await self._store_everywhere(leading, restore)
             answer = await self._writer.leader.propose(leading, command._replace(replace=True), dry_run=False)
             restore.replaced.append(namespace.name)
             await self._writer.commit(leading, {RESTORE: restore.SerializeToString()})
-        return pb.StageNamespaceResponse(epoch=answer.epoch)
+        return pb.StageNamespaceResponse(epoch=answer.epoch, explanation=removed)
 
     async def _check_empty(self, leading: Leading, restore: pb.Restore, name: str) -> None:
         if name in restore.staged:

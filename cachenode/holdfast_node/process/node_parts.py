@@ -518,7 +518,7 @@ class NodeParts:
         access = AccessWriter(leader, self._access_sync, self._node.nodes)
         devices = DevicesService(context, self._core, self._gateway, self._forwarder)
         queues = Queues(context, self._core, self._gateway)
-        placement = PlacementService(context, self._node, self._core, self._forwarder)
+        placement = PlacementService(context, self._node, self._core, self._forwarder, access)
         cordons = Cordons(context, placement, self._forwarder)
         recovery = RecoveryService(self._core, self._survivor, self._directory, self._forwarder)
         sources = context, self._core, placement, self._forwarder, devices.store, self._survivor

@@ -23,6 +23,12 @@ if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
 
 
+bridges_only_option = click.option(
+    "--bridges-only", is_flag=True,
+    help="With --device: revoke it although access control is off, so that only MQTT bridges refuse it.",
+)  # fmt: skip
+
+
 def device_options(function: Function) -> Function:
     """Adds the --device and --devices options to a command."""
     file = click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True)
@@ -56,18 +62,16 @@ def key_of(device: str) -> str:
     return revocation_key(device)
 
 
-def revoke_device(options: Options, device: str) -> None:
+def revoke_device(options: Options, device: str, *, bridges_only: bool) -> None:
     """Revokes all tokens and certificates of a device."""
     done = (
         f"all tokens and certificates of device {device!r} are refused, including any that are created later"
     )
-    request = pb.RevokeCertificateRequest(key=key_of(device), name=revocation_name(f"device {device}"))
+    if bridges_only:
+        done = f"MQTT bridges refuse device {device!r}, and so do the nodes whenever access control is on"
+    name = revocation_name(f"device {device}")
+    request = pb.RevokeCertificateRequest(key=key_of(device), name=name, bridges_only=bridges_only)
     change(options, lambda admin: admin.revoke_certificate(request), done)
-    if not call_admin(options, lambda admin: admin.get_access(pb.GetAccessRequest())).enabled:
-        note(
-            "warning: while access control is off, only MQTT bridges refuse the device. To block it at the"
-            " nodes too, run `holdfast certs revoke FILE`"
-        )
     if warning := call_admin(options, lambda admin: _typo_warning(options, admin, device)):
         note(
             f"warning: {warning}. If the name is mistyped, undo this with `holdfast certs unrevoke --device`"

@@ -11,9 +11,9 @@ from holdfast._shared.device_names import SignedToken, id_of, revocation_key
 
 from holdfast_cli.access import signing
 from holdfast_cli.access.calls import change, warn_of_nodes_behind
-from holdfast_cli.access.devices import device_options, names_of, revoke_device
+from holdfast_cli.access.devices import bridges_only_option, device_options, names_of, revoke_device
 from holdfast_cli.calls import call_admin, sendable
-from holdfast_cli.commands import CommandError, Options, cluster_options, command_group, note, subcommand
+from holdfast_cli.commands import CommandError, Options, cluster_options, command_group, subcommand
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.output import (
     Columns,
@@ -109,13 +109,19 @@ def create(
 
     With --devices it prints one line of JSON for each device. Tokens created with --devices or --key are
     signed, so the cluster stores only the public key, however many tokens there are. All tokens signed with
-    the same key expire together, and signing with that key again extends all of them.
+    the same key expire together, and signing with that key again extends all of them. So
+    --devices needs --key, unless the tokens never expire.
     """
-    ttl_ms = 0 if ttl == "never" else MILLISECONDS.convert(ttl, None, None)
+    is_lasting = ttl == "never"
+    ttl_ms = 0 if is_lasting else MILLISECONDS.convert(ttl, None, None)
     names, done = names_of(user, device, devices), f"a token of {user} is created"
     with sendable():
-        plain = pb.CreateTokenRequest(user=user, ttl_ms=ttl_ms, description=description)
-        request = pb.CreateDeviceTokenRequest(user=user, ttl_ms=ttl_ms, description=description)
+        plain = pb.CreateTokenRequest(
+            user=user, ttl_ms=ttl_ms, never_expires=is_lasting, description=description
+        )
+        request = pb.CreateDeviceTokenRequest(
+            user=user, ttl_ms=ttl_ms, never_expires=is_lasting, description=description
+        )
     if not names:
         if key is not None:
             raise click.UsageError("--key signs device tokens: add --device or --devices")
@@ -123,10 +129,13 @@ def create(
     elif devices is None and key is None:
         request.device = names[0]
         change(options, lambda admin: admin.create_device_token(request), done)
+    elif key is None and not is_lasting:
+        raise click.UsageError(
+            "without a saved key these tokens could never be extended, so all devices would be locked out"
+            f" after {ttl}: add --key FILE, which is created if necessary, or --ttl never"
+        )
     else:
         _create_signed(options, request, names, signing.Signer(key), as_lines=devices is not None)
-        if key is None and ttl_ms:
-            note("warning: without --key these tokens cannot be extended, so the devices will need new ones")
 
 
 def _create_signed(
@@ -190,8 +199,11 @@ def _register_revoke(group: click.Group, name: str) -> None:
     @click.option(
         "--all-devices", is_flag=True, help="Revoke all signed tokens with this id, and their signing key."
     )
+    @bridges_only_option
     @cluster_options
-    def revoke(options: Options, token_id: str | None, device: str | None, all_devices: bool) -> None:
+    def revoke(
+        options: Options, token_id: str | None, device: str | None, all_devices: bool, bridges_only: bool
+    ) -> None:
         """Revokes a token, even on connections that are already open.
 
         ID is the id that `token list` shows, or the token itself. `revoke` and `delete` are synonyms.
@@ -199,8 +211,10 @@ def _register_revoke(group: click.Group, name: str) -> None:
         if token_id is None:
             if device is None or all_devices:
                 raise click.UsageError("give the ID of a token, or only --device NAME")
-            revoke_device(options, device)
+            revoke_device(options, device, bridges_only=bridges_only)
             return
+        if bridges_only:
+            raise click.UsageError("--bridges-only needs --device NAME without an ID")
         if device is None and not all_devices and (signed := SignedToken.parse(token_id.strip())):
             device = signed.device
         done = f"token {_id(token_id)}{f' of device {device!r}' if device else ''} is revoked"

@@ -8,7 +8,7 @@ from holdfast_cli.access.calls import change
 from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import Options, cluster_options, command_group, subcommand
 from holdfast_cli.lazy import access_pb2 as pb
-from holdfast_cli.output import json_fields, print_rows, warn
+from holdfast_cli.output import json_fields, print_rows
 
 _CREATE = """
 # Create a user for a service
@@ -31,7 +31,9 @@ def register(root: click.Group) -> None:
     subcommand(group, "show", "# Show the roles of a user\n$ holdfast user show billing")(show)
     subcommand(group, "grant", "# Assign a role to a user\n$ holdfast user grant billing monitor")(grant)
     subcommand(group, "revoke", "# Remove a role from a user\n$ holdfast user revoke billing monitor")(revoke)
-    subcommand(group, "delete", "# Delete a user and its tokens\n$ holdfast user delete billing")(delete)
+    subcommand(group, "delete", "# Delete a user with its credentials\n$ holdfast user delete billing")(
+        delete
+    )
 
 
 @click.argument("name")
@@ -85,9 +87,9 @@ def revoke(options: Options, name: str, roles: tuple[str, ...]) -> None:
 @click.argument("name")
 @cluster_options
 def delete(options: Options, name: str) -> None:
-    """Deletes a user and revokes its tokens."""
-    done = f"user {name} and its tokens are deleted"
-    fields = change(options, lambda admin: admin.delete_user(pb.DeleteUserRequest(name=name)), done)
-    if other := fields["falls_back_to"]:
-        advice = f"To block it: holdfast user create {name}"
-        warn(options, f"a certificate of {name} now has the roles of {other}. {advice}")
+    """Deletes a user, and revokes its tokens, signing keys and certificates.
+
+    A later user of this name needs newly issued ones.
+    """
+    done = f"user {name} is deleted, and its tokens and certificates are revoked"
+    change(options, lambda admin: admin.delete_user(pb.DeleteUserRequest(name=name)), done)

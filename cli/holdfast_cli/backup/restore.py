@@ -313,7 +313,10 @@ class _Steps:
 
     async def stage(self, namespace: placement_pb2.Namespace, cuts: list[bytes], sizes: list[int]) -> None:
         request = pb.StageNamespaceRequest(id=self._id, namespace=namespace, cuts=cuts, shard_bytes=sizes)
-        self._epoch = (await call_idempotent(self._admin, Admin.stage_namespace, request)).epoch
+        staged = await call_idempotent(self._admin, Admin.stage_namespace, request)
+        if staged.explanation:
+            note(staged.explanation)
+        self._epoch = staged.epoch
         await self._refresh_map()
 
     async def empty_staged(self) -> None:

@@ -102,14 +102,15 @@ class Authority:
         return self._issue(stem, name, [uri], valid_for, None, is_node=False)
 
     def renew(self, file: Path, valid_for: timedelta) -> Path:
-        """Issues a certificate again. A client or device certificate lists its earlier keys."""
+        """Issues a certificate again. A client or device certificate keeps its earlier keys and its age."""
         old, fields, now = describe(file)[0], fields_of(encoded(file)), datetime.now(UTC)
         if old["hosts"]:
             return self.issue(file.stem, old["name"], old["hosts"], valid_for)
         uris = [uri_of(old["user"], old["device"])] if old["kind"] == "device" else []
         others: list[x509.GeneralName] = [*map(x509.UniformResourceIdentifier, uris)]
         renewals = (*fields.renewals, renewal(fields.key, int(1000 * now.timestamp())))[-RENEWALS_MAX:]
-        return self._issue(file.stem, old["name"], others, valid_for, now, is_node=False, renewals=renewals)
+        notes = [f"issued {fields.issued_ms}", *(f"renews {each}" for each in renewals)]
+        return self._issue(file.stem, old["name"], others, valid_for, now, is_node=False, notes=notes)
 
     def write_crl(self, file: Path, revoked: Sequence[Path]) -> tuple[datetime, list[Path]]:
         """Writes a revocation list, and returns its expiry and the certificates it cannot revoke.
@@ -150,7 +151,7 @@ class Authority:
 
     def _issue(
         self, stem: str, name: str, others: list[x509.GeneralName], valid_for: timedelta,
-        now: datetime | None, *, is_node: bool, renewals: Sequence[str] = (),
+        now: datetime | None, *, is_node: bool, notes: Sequence[str] = (),
     ) -> Path:  # fmt: skip
         ca, ca_key = self._batch_signer or self._signer()
         key, now = ec.generate_private_key(ec.SECP256R1()), now or datetime.now(UTC)
@@ -167,9 +168,8 @@ class Authority:
         )
         if others:
             builder = builder.add_extension(x509.SubjectAlternativeName(others), critical=False)
-        if renewals:
-            comment = _comment(", ".join(f"renews {each}" for each in renewals))
-            builder = builder.add_extension(comment, critical=False)
+        comment = ", ".join(notes) or f"issued {int(1000 * now.timestamp())}"
+        builder = builder.add_extension(_comment(comment), critical=False)
         certificate, file = builder.sign(ca_key, hashes.SHA256()), self.folder / f"{stem}.crt"
         records.keep_replaced(file, now.timestamp(), syncs=not self._batch_signer)
         _write_key(self.folder / f"{stem}.key", key, syncs=not self._batch_signer)

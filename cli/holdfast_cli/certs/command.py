@@ -12,7 +12,7 @@ import click
 from holdfast._shared.device_names import USER_NAME, USER_PATTERN, device_name_error
 
 from holdfast_cli.access.calls import change
-from holdfast_cli.access.devices import device_options, key_of, names_of, revoke_device
+from holdfast_cli.access.devices import bridges_only_option, device_options, key_of, names_of, revoke_device
 from holdfast_cli.calls import call_admin
 from holdfast_cli.certs import authority, brokers, records, revocations, subjects
 from holdfast_cli.commands import (
@@ -290,12 +290,8 @@ def show(options: Options, files: tuple[Path, ...], cluster: str | None, folder:
 
 
 @click.argument("certificate", metavar="[FILE|KEY]", required=False)
-@click.option(
-    "--device",
-    metavar="NAME",
-    help="Revoke all certificates and tokens of this device. Nodes enforce this only while access control is"
-    " on.",
-)
+@click.option("--device", metavar="NAME", help="Revoke all certificates and tokens of this device.")
+@bridges_only_option
 @click.option(
     "--earlier",
     is_flag=True,
@@ -304,7 +300,12 @@ def show(options: Options, files: tuple[Path, ...], cluster: str | None, folder:
 @_folder_option
 @cluster_options
 def revoke(
-    options: Options, certificate: str | None, device: str | None, earlier: bool, folder: Path
+    options: Options,
+    certificate: str | None,
+    device: str | None,
+    bridges_only: bool,
+    earlier: bool,
+    folder: Path,
 ) -> None:
     """Revokes every certificate with this public key, even on connections that are already open.
 
@@ -315,12 +316,14 @@ def revoke(
     The command refuses to revoke a key that a node of the cluster uses, or that you are connected with.
     """
     request, named = _parse_target(certificate, device)
+    if bridges_only and device is None:
+        raise click.UsageError("--bridges-only needs --device NAME")
     if earlier:
         if named is None:
             raise click.UsageError("--earlier needs the FILE of the certificate that stays valid")
         revocations.revoke_earlier(options, named, revocations.folder_of(named["file"], folder))
     elif certificate is None:
-        revoke_device(options, device or "")
+        revoke_device(options, device or "", bridges_only=bridges_only)
     else:
         revocations.revoke(options, request, named, revocations.folder_of(certificate, folder))
 

@@ -402,9 +402,17 @@ type Revocation struct {
 	RevokedMs uint64 `protobuf:"varint,3,opt,name=revoked_ms,json=revokedMs,proto3" json:"revoked_ms,omitempty"`
 	// If set, the revocation applies to the predecessors of this certificate: those with the same names and a different
 	// key that did not become valid later than it. `key` then only identifies the revocation.
-	EarlierThan   *IssuedCertificate `protobuf:"bytes,4,opt,name=earlier_than,json=earlierThan,proto3,oneof" json:"earlier_than,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	EarlierThan *IssuedCertificate `protobuf:"bytes,4,opt,name=earlier_than,json=earlierThan,proto3,oneof" json:"earlier_than,omitempty"`
+	// If set, this user was deleted, and its certificates from before `issued_before_ms` identify no user, even after a
+	// renewal. `key` then only identifies the revocation.
+	User string `protobuf:"bytes,5,opt,name=user,proto3" json:"user,omitempty"`
+	// If set, a node on this host was removed, and the node certificates from before `issued_before_ms` that name the
+	// host are refused. `key` then only identifies the revocation.
+	Host string `protobuf:"bytes,6,opt,name=host,proto3" json:"host,omitempty"`
+	// With `user` or `host`, the time from which newly issued certificates are accepted, in ms since 1970.
+	IssuedBeforeMs uint64 `protobuf:"varint,7,opt,name=issued_before_ms,json=issuedBeforeMs,proto3" json:"issued_before_ms,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Revocation) Reset() {
@@ -463,6 +471,27 @@ func (x *Revocation) GetEarlierThan() *IssuedCertificate {
 		return x.EarlierThan
 	}
 	return nil
+}
+
+func (x *Revocation) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *Revocation) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *Revocation) GetIssuedBeforeMs() uint64 {
+	if x != nil {
+		return x.IssuedBeforeMs
+	}
+	return 0
 }
 
 // The details of a certificate that a revocation stores.
@@ -1414,7 +1443,7 @@ type DeleteUserResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Change *AccessChange          `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
 	User   *User                  `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
-	// The wildcard user (a name ending in `*`) that a certificate with this name is matched to from now on. Empty if
+	// The wildcard user (a name ending in `*`) that a newly issued certificate with this name is matched to. Empty if
 	// there is none.
 	FallsBackTo   string `protobuf:"bytes,3,opt,name=falls_back_to,json=fallsBackTo,proto3" json:"falls_back_to,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1874,10 +1903,12 @@ type CreateTokenRequest struct {
 	// The name of a user, or a name that a wildcard user covers. If it is not a valid user name, the call creates a token
 	// for the device with this name, as CreateDeviceToken does.
 	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
-	// The token's lifetime in ms, at most 100 years. If 0, it never expires.
+	// The token's lifetime in ms, at most 100 years. Required unless `never_expires` is set.
 	TtlMs uint64 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	// A human-readable description, at most 128 bytes.
-	Description   string `protobuf:"bytes,3,opt,name=description,proto3" json:"description,omitempty"`
+	Description string `protobuf:"bytes,3,opt,name=description,proto3" json:"description,omitempty"`
+	// Instead of `ttl_ms`: the token is valid until it is revoked.
+	NeverExpires  bool `protobuf:"varint,4,opt,name=never_expires,json=neverExpires,proto3" json:"never_expires,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1931,6 +1962,13 @@ func (x *CreateTokenRequest) GetDescription() string {
 		return x.Description
 	}
 	return ""
+}
+
+func (x *CreateTokenRequest) GetNeverExpires() bool {
+	if x != nil {
+		return x.NeverExpires
+	}
+	return false
 }
 
 type CreateTokenResponse struct {
@@ -1999,7 +2037,7 @@ type CreateDeviceTokenRequest struct {
 	// The user, which must have the DEVICE permission. A wildcard user (a name ending in `*`) covers only devices whose
 	// names match it.
 	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
-	// The token's lifetime in ms, at most 100 years. If 0, it never expires.
+	// The token's lifetime in ms, at most 100 years. Required unless `never_expires` is set.
 	TtlMs uint64 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	// A human-readable description, at most 128 bytes.
 	Description string `protobuf:"bytes,3,opt,name=description,proto3" json:"description,omitempty"`
@@ -2007,7 +2045,9 @@ type CreateDeviceTokenRequest struct {
 	//
 	//	*CreateDeviceTokenRequest_Device
 	//	*CreateDeviceTokenRequest_PublicKey
-	Subject       isCreateDeviceTokenRequest_Subject `protobuf_oneof:"subject"`
+	Subject isCreateDeviceTokenRequest_Subject `protobuf_oneof:"subject"`
+	// Instead of `ttl_ms`: the token is valid until it is revoked.
+	NeverExpires  bool `protobuf:"varint,6,opt,name=never_expires,json=neverExpires,proto3" json:"never_expires,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2086,6 +2126,13 @@ func (x *CreateDeviceTokenRequest) GetPublicKey() []byte {
 		}
 	}
 	return nil
+}
+
+func (x *CreateDeviceTokenRequest) GetNeverExpires() bool {
+	if x != nil {
+		return x.NeverExpires
+	}
+	return false
 }
 
 type isCreateDeviceTokenRequest_Subject interface {
@@ -2416,14 +2463,18 @@ type RevokeCertificateRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The hash of the public key to revoke, as in Revocation.key.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// A human-readable label, at most 128 bytes.
+	// A human-readable label, at most 128 bytes. For a device it must be "device NAME", cut to that length, because the
+	// node cannot tell from the hash that a device is meant.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// The host names in the certificate, if you know them. The call is refused if a node on one of these hosts is down
 	// and its key is not known, because that node might be using the certificate.
 	Hosts []string `protobuf:"bytes,3,rep,name=hosts,proto3" json:"hosts,omitempty"`
 	// Instead of `key`: a DER-encoded certificate of at most 16 KiB. That certificate stays valid, and all earlier ones
 	// with the same subject and alternative names are revoked.
-	EarlierThan   []byte `protobuf:"bytes,4,opt,name=earlier_than,json=earlierThan,proto3" json:"earlier_than,omitempty"`
+	EarlierThan []byte `protobuf:"bytes,4,opt,name=earlier_than,json=earlierThan,proto3" json:"earlier_than,omitempty"`
+	// While access control is disabled, only MQTT bridges can refuse a device, so revoking one fails unless this is true.
+	// If absent, it counts as false once the upgrade to 0.8.0 is finalized.
+	BridgesOnly   *bool `protobuf:"varint,5,opt,name=bridges_only,json=bridgesOnly,proto3,oneof" json:"bridges_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2484,6 +2535,13 @@ func (x *RevokeCertificateRequest) GetEarlierThan() []byte {
 		return x.EarlierThan
 	}
 	return nil
+}
+
+func (x *RevokeCertificateRequest) GetBridgesOnly() bool {
+	if x != nil && x.BridgesOnly != nil {
+		return *x.BridgesOnly
+	}
+	return false
 }
 
 type RevokeCertificateResponse struct {
@@ -2672,14 +2730,17 @@ const file_holdfast_v1_access_proto_rawDesc = "" +
 	"\x06device\x18\a \x01(\tR\x06device\x12\x14\n" +
 	"\x05signs\x18\b \x01(\bR\x05signs\x12\x1f\n" +
 	"\vextended_ms\x18\t \x01(\x04R\n" +
-	"extendedMs\"\xaa\x01\n" +
+	"extendedMs\"\xfc\x01\n" +
 	"\n" +
 	"Revocation\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"revoked_ms\x18\x03 \x01(\x04R\trevokedMs\x12F\n" +
-	"\fearlier_than\x18\x04 \x01(\v2\x1e.holdfast.v1.IssuedCertificateH\x00R\vearlierThan\x88\x01\x01B\x0f\n" +
+	"\fearlier_than\x18\x04 \x01(\v2\x1e.holdfast.v1.IssuedCertificateH\x00R\vearlierThan\x88\x01\x01\x12\x12\n" +
+	"\x04user\x18\x05 \x01(\tR\x04user\x12\x12\n" +
+	"\x04host\x18\x06 \x01(\tR\x04host\x12(\n" +
+	"\x10issued_before_ms\x18\a \x01(\x04R\x0eissuedBeforeMsB\x0f\n" +
 	"\r_earlier_than\"_\n" +
 	"\x11IssuedCertificate\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -2762,22 +2823,24 @@ const file_holdfast_v1_access_proto_rawDesc = "" +
 	"\x11ListTokensRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"C\n" +
 	"\x12ListTokensResponse\x12-\n" +
-	"\x06tokens\x18\x01 \x03(\v2\x15.holdfast.v1.ApiTokenR\x06tokens\"a\n" +
+	"\x06tokens\x18\x01 \x03(\v2\x15.holdfast.v1.ApiTokenR\x06tokens\"\x86\x01\n" +
 	"\x12CreateTokenRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x15\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\x12 \n" +
-	"\vdescription\x18\x03 \x01(\tR\vdescription\"\x8d\x01\n" +
+	"\vdescription\x18\x03 \x01(\tR\vdescription\x12#\n" +
+	"\rnever_expires\x18\x04 \x01(\bR\fneverExpires\"\x8d\x01\n" +
 	"\x13CreateTokenResponse\x121\n" +
 	"\x06change\x18\x01 \x01(\v2\x19.holdfast.v1.AccessChangeR\x06change\x12+\n" +
 	"\x05token\x18\x02 \x01(\v2\x15.holdfast.v1.ApiTokenR\x05token\x12\x16\n" +
-	"\x06secret\x18\x03 \x01(\tR\x06secret\"\xad\x01\n" +
+	"\x06secret\x18\x03 \x01(\tR\x06secret\"\xd2\x01\n" +
 	"\x18CreateDeviceTokenRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x15\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\x12 \n" +
 	"\vdescription\x18\x03 \x01(\tR\vdescription\x12\x18\n" +
 	"\x06device\x18\x04 \x01(\tH\x00R\x06device\x12\x1f\n" +
 	"\n" +
-	"public_key\x18\x05 \x01(\fH\x00R\tpublicKeyB\t\n" +
+	"public_key\x18\x05 \x01(\fH\x00R\tpublicKey\x12#\n" +
+	"\rnever_expires\x18\x06 \x01(\bR\fneverExpiresB\t\n" +
 	"\asubject\"\x93\x01\n" +
 	"\x19CreateDeviceTokenResponse\x121\n" +
 	"\x06change\x18\x01 \x01(\v2\x19.holdfast.v1.AccessChangeR\x06change\x12+\n" +
@@ -2798,12 +2861,14 @@ const file_holdfast_v1_access_proto_rawDesc = "" +
 	"\x17ListRevocationsResponse\x129\n" +
 	"\vrevocations\x18\x01 \x03(\v2\x17.holdfast.v1.RevocationR\vrevocations\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\tR\x04keys\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\x04R\aversion\"y\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\"\xb2\x01\n" +
 	"\x18RevokeCertificateRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
 	"\x05hosts\x18\x03 \x03(\tR\x05hosts\x12!\n" +
-	"\fearlier_than\x18\x04 \x01(\fR\vearlierThan\"\x87\x01\n" +
+	"\fearlier_than\x18\x04 \x01(\fR\vearlierThan\x12&\n" +
+	"\fbridges_only\x18\x05 \x01(\bH\x00R\vbridgesOnly\x88\x01\x01B\x0f\n" +
+	"\r_bridges_only\"\x87\x01\n" +
 	"\x19RevokeCertificateResponse\x121\n" +
 	"\x06change\x18\x01 \x01(\v2\x19.holdfast.v1.AccessChangeR\x06change\x127\n" +
 	"\n" +
@@ -2991,6 +3056,7 @@ func file_holdfast_v1_access_proto_init() {
 		(*CreateDeviceTokenRequest_Device)(nil),
 		(*CreateDeviceTokenRequest_PublicKey)(nil),
 	}
+	file_holdfast_v1_access_proto_msgTypes[40].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

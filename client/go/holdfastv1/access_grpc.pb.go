@@ -68,8 +68,8 @@ type AccessClient interface {
 	ListUsers(ctx context.Context, in *ListUsersRequest, opts ...grpc.CallOption) (*ListUsersResponse, error)
 	// Creates a user, or grants roles to a user and revokes them.
 	SetUser(ctx context.Context, in *SetUserRequest, opts ...grpc.CallOption) (*SetUserResponse, error)
-	// Deletes a user and revokes its API tokens. Nodes do not know which certificates have been issued, so you must
-	// revoke the user's certificates yourself. Otherwise they would be valid for a new user with the same name.
+	// Deletes a user, and revokes its API tokens, its signing keys and the certificates that were issued for it so far.
+	// None of them is valid for a later user with the same name, or for a wildcard user.
 	DeleteUser(ctx context.Context, in *DeleteUserRequest, opts ...grpc.CallOption) (*DeleteUserResponse, error)
 	// Lists the roles with their permissions.
 	ListRoles(ctx context.Context, in *ListRolesRequest, opts ...grpc.CallOption) (*ListRolesResponse, error)
@@ -305,8 +305,8 @@ type AccessServer interface {
 	ListUsers(context.Context, *ListUsersRequest) (*ListUsersResponse, error)
 	// Creates a user, or grants roles to a user and revokes them.
 	SetUser(context.Context, *SetUserRequest) (*SetUserResponse, error)
-	// Deletes a user and revokes its API tokens. Nodes do not know which certificates have been issued, so you must
-	// revoke the user's certificates yourself. Otherwise they would be valid for a new user with the same name.
+	// Deletes a user, and revokes its API tokens, its signing keys and the certificates that were issued for it so far.
+	// None of them is valid for a later user with the same name, or for a wildcard user.
 	DeleteUser(context.Context, *DeleteUserRequest) (*DeleteUserResponse, error)
 	// Lists the roles with their permissions.
 	ListRoles(context.Context, *ListRolesRequest) (*ListRolesResponse, error)

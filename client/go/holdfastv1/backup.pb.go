@@ -837,7 +837,9 @@ func (x *StageNamespaceRequest) GetShardBytes() []uint64 {
 type StageNamespaceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The epoch of the first shard map that has the new shards.
-	Epoch         uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Epoch uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// If another namespace had this name before it was deleted: its permissions and access settings, which are removed.
+	Explanation   string `protobuf:"bytes,2,opt,name=explanation,proto3" json:"explanation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -877,6 +879,13 @@ func (x *StageNamespaceResponse) GetEpoch() uint64 {
 		return x.Epoch
 	}
 	return 0
+}
+
+func (x *StageNamespaceResponse) GetExplanation() string {
+	if x != nil {
+		return x.Explanation
+	}
+	return ""
 }
 
 type WriteRecordsRequest struct {
@@ -1212,9 +1221,10 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"\tnamespace\x18\x02 \x01(\v2\x16.holdfast.v1.NamespaceR\tnamespace\x12\x12\n" +
 	"\x04cuts\x18\x03 \x03(\fR\x04cuts\x12\x1f\n" +
 	"\vshard_bytes\x18\x04 \x03(\x04R\n" +
-	"shardBytes\".\n" +
+	"shardBytes\"P\n" +
 	"\x16StageNamespaceResponse\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\"\xdb\x01\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12 \n" +
+	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"\xdb\x01\n" +
 	"\x13WriteRecordsRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x14\n" +

@@ -112,15 +112,15 @@ type PlacementClient interface {
 	// succeeded. It is safe to retry, and a repeated call sets a new expiry. End the cordon with SetNode.
 	CordonHost(ctx context.Context, in *CordonHostRequest, opts ...grpc.CallOption) (*CordonHostResponse, error)
 	// Removes (decommissions) a node. It must have no replicas left, not even of the placement group. Otherwise the call
-	// is refused, and the error explains the next step.
+	// is refused, and the error explains the next step. Its certificates are revoked, unless other nodes use them.
 	RemoveNode(ctx context.Context, in *RemoveNodeRequest, opts ...grpc.CallOption) (*RemoveNodeResponse, error)
 	// Lists the namespaces with their settings.
 	ListNamespaces(ctx context.Context, in *ListNamespacesRequest, opts ...grpc.CallOption) (*ListNamespacesResponse, error)
 	// Creates a namespace with its first shards. Any jobs left by an earlier namespace with this name are deleted first.
 	// While access control is enabled, the call is refused if those jobs cannot be read.
 	//
-	// Permissions that were granted on an earlier namespace with this name apply to the new one, and `explanation` lists
-	// the roles concerned. If the namespace has a different owner now, revoke them before the first write.
+	// Permissions that were granted on an earlier namespace with this name are removed first, and so are its access
+	// settings. `explanation` lists them.
 	//
 	// With EVICTION_NOEVICT, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
 	// with the same setting.
@@ -139,7 +139,7 @@ type PlacementClient interface {
 	// progress. `holdfast.jobs` cannot be deleted while it holds any job.
 	//
 	// Other namespaces can be deleted even while the jobs cannot be read. A job that is left behind does nothing in a new
-	// namespace with the same name. Permissions on the namespace are kept: see CreateNamespace.
+	// namespace with the same name. Permissions on the namespace apply again only if it is restored from a backup.
 	DeleteNamespace(ctx context.Context, in *DeleteNamespaceRequest, opts ...grpc.CallOption) (*DeleteNamespaceResponse, error)
 	// Returns the planner's limits, and which of its policies are paused.
 	GetPlanning(ctx context.Context, in *GetPlanningRequest, opts ...grpc.CallOption) (*GetPlanningResponse, error)
@@ -521,15 +521,15 @@ type PlacementServer interface {
 	// succeeded. It is safe to retry, and a repeated call sets a new expiry. End the cordon with SetNode.
 	CordonHost(context.Context, *CordonHostRequest) (*CordonHostResponse, error)
 	// Removes (decommissions) a node. It must have no replicas left, not even of the placement group. Otherwise the call
-	// is refused, and the error explains the next step.
+	// is refused, and the error explains the next step. Its certificates are revoked, unless other nodes use them.
 	RemoveNode(context.Context, *RemoveNodeRequest) (*RemoveNodeResponse, error)
 	// Lists the namespaces with their settings.
 	ListNamespaces(context.Context, *ListNamespacesRequest) (*ListNamespacesResponse, error)
 	// Creates a namespace with its first shards. Any jobs left by an earlier namespace with this name are deleted first.
 	// While access control is enabled, the call is refused if those jobs cannot be read.
 	//
-	// Permissions that were granted on an earlier namespace with this name apply to the new one, and `explanation` lists
-	// the roles concerned. If the namespace has a different owner now, revoke them before the first write.
+	// Permissions that were granted on an earlier namespace with this name are removed first, and so are its access
+	// settings. `explanation` lists them.
 	//
 	// With EVICTION_NOEVICT, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
 	// with the same setting.
@@ -548,7 +548,7 @@ type PlacementServer interface {
 	// progress. `holdfast.jobs` cannot be deleted while it holds any job.
 	//
 	// Other namespaces can be deleted even while the jobs cannot be read. A job that is left behind does nothing in a new
-	// namespace with the same name. Permissions on the namespace are kept: see CreateNamespace.
+	// namespace with the same name. Permissions on the namespace apply again only if it is restored from a backup.
 	DeleteNamespace(context.Context, *DeleteNamespaceRequest) (*DeleteNamespaceResponse, error)
 	// Returns the planner's limits, and which of its policies are paused.
 	GetPlanning(context.Context, *GetPlanningRequest) (*GetPlanningResponse, error)

@@ -226,6 +226,9 @@ class Revocation(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     REVOKED_MS_FIELD_NUMBER: _builtins.int
     EARLIER_THAN_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
+    ISSUED_BEFORE_MS_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     """The SHA-256 hash of the key's DER-encoded SubjectPublicKeyInfo, as 64 lowercase hex digits. The hash of "/"
     followed by a device's name revokes all credentials of that device. Nodes enforce such a revocation while access
@@ -235,6 +238,16 @@ class Revocation(_message.Message):
     """A human-readable label, at most 128 bytes."""
     revoked_ms: _builtins.int
     """When the key was revoked, in ms since 1970."""
+    user: _builtins.str
+    """If set, this user was deleted, and its certificates from before `issued_before_ms` identify no user, even after a
+    renewal. `key` then only identifies the revocation.
+    """
+    host: _builtins.str
+    """If set, a node on this host was removed, and the node certificates from before `issued_before_ms` that name the
+    host are refused. `key` then only identifies the revocation.
+    """
+    issued_before_ms: _builtins.int
+    """With `user` or `host`, the time from which newly issued certificates are accepted, in ms since 1970."""
     @_builtins.property
     def earlier_than(self) -> Global___IssuedCertificate:
         """If set, the revocation applies to the predecessors of this certificate: those with the same names and a different
@@ -248,10 +261,13 @@ class Revocation(_message.Message):
         name: _builtins.str = ...,
         revoked_ms: _builtins.int = ...,
         earlier_than: Global___IssuedCertificate | None = ...,
+        user: _builtins.str = ...,
+        host: _builtins.str = ...,
+        issued_before_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_earlier_than", b"_earlier_than", "earlier_than", b"earlier_than"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_earlier_than", b"_earlier_than", "earlier_than", b"earlier_than", "key", b"key", "name", b"name", "revoked_ms", b"revoked_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_earlier_than", b"_earlier_than", "earlier_than", b"earlier_than", "host", b"host", "issued_before_ms", b"issued_before_ms", "key", b"key", "name", b"name", "revoked_ms", b"revoked_ms", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__earlier_than: _TypeAlias = _typing.Literal["earlier_than"]  # noqa: Y015
     _WhichOneofArgType__earlier_than: _TypeAlias = _typing.Literal["_earlier_than", b"_earlier_than"]  # noqa: Y015
@@ -714,7 +730,7 @@ class DeleteUserResponse(_message.Message):
     USER_FIELD_NUMBER: _builtins.int
     FALLS_BACK_TO_FIELD_NUMBER: _builtins.int
     falls_back_to: _builtins.str
-    """The wildcard user (a name ending in `*`) that a certificate with this name is matched to from now on. Empty if
+    """The wildcard user (a name ending in `*`) that a newly issued certificate with this name is matched to. Empty if
     there is none.
     """
     @_builtins.property
@@ -925,24 +941,28 @@ class CreateTokenRequest(_message.Message):
     USER_FIELD_NUMBER: _builtins.int
     TTL_MS_FIELD_NUMBER: _builtins.int
     DESCRIPTION_FIELD_NUMBER: _builtins.int
+    NEVER_EXPIRES_FIELD_NUMBER: _builtins.int
     user: _builtins.str
     """The name of a user, or a name that a wildcard user covers. If it is not a valid user name, the call creates a token
     for the device with this name, as CreateDeviceToken does.
     """
     ttl_ms: _builtins.int
-    """The token's lifetime in ms, at most 100 years. If 0, it never expires."""
+    """The token's lifetime in ms, at most 100 years. Required unless `never_expires` is set."""
     description: _builtins.str
     """A human-readable description, at most 128 bytes."""
+    never_expires: _builtins.bool
+    """Instead of `ttl_ms`: the token is valid until it is revoked."""
     def __init__(
         self,
         *,
         user: _builtins.str = ...,
         ttl_ms: _builtins.int = ...,
         description: _builtins.str = ...,
+        never_expires: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "ttl_ms", b"ttl_ms", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "never_expires", b"never_expires", "ttl_ms", b"ttl_ms", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -985,12 +1005,13 @@ class CreateDeviceTokenRequest(_message.Message):
     DESCRIPTION_FIELD_NUMBER: _builtins.int
     DEVICE_FIELD_NUMBER: _builtins.int
     PUBLIC_KEY_FIELD_NUMBER: _builtins.int
+    NEVER_EXPIRES_FIELD_NUMBER: _builtins.int
     user: _builtins.str
     """The user, which must have the DEVICE permission. A wildcard user (a name ending in `*`) covers only devices whose
     names match it.
     """
     ttl_ms: _builtins.int
-    """The token's lifetime in ms, at most 100 years. If 0, it never expires."""
+    """The token's lifetime in ms, at most 100 years. Required unless `never_expires` is set."""
     description: _builtins.str
     """A human-readable description, at most 128 bytes."""
     device: _builtins.str
@@ -999,6 +1020,8 @@ class CreateDeviceTokenRequest(_message.Message):
     """Registers a 32-byte Ed25519 public key, whose holder can then sign any number of device tokens
     (docs/internals/access.md). If the key is already registered, all its tokens get the later of the two expiry times.
     """
+    never_expires: _builtins.bool
+    """Instead of `ttl_ms`: the token is valid until it is revoked."""
     def __init__(
         self,
         *,
@@ -1007,10 +1030,11 @@ class CreateDeviceTokenRequest(_message.Message):
         description: _builtins.str = ...,
         device: _builtins.str = ...,
         public_key: _builtins.bytes = ...,
+        never_expires: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "public_key", b"public_key", "subject", b"subject"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "device", b"device", "public_key", b"public_key", "subject", b"subject", "ttl_ms", b"ttl_ms", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "device", b"device", "never_expires", b"never_expires", "public_key", b"public_key", "subject", b"subject", "ttl_ms", b"ttl_ms", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_subject: _TypeAlias = _typing.Literal["device", "public_key"]  # noqa: Y015
     _WhichOneofArgType_subject: _TypeAlias = _typing.Literal["subject", b"subject"]  # noqa: Y015
@@ -1172,13 +1196,20 @@ class RevokeCertificateRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     HOSTS_FIELD_NUMBER: _builtins.int
     EARLIER_THAN_FIELD_NUMBER: _builtins.int
+    BRIDGES_ONLY_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     """The hash of the public key to revoke, as in Revocation.key."""
     name: _builtins.str
-    """A human-readable label, at most 128 bytes."""
+    """A human-readable label, at most 128 bytes. For a device it must be "device NAME", cut to that length, because the
+    node cannot tell from the hash that a device is meant.
+    """
     earlier_than: _builtins.bytes
     """Instead of `key`: a DER-encoded certificate of at most 16 KiB. That certificate stays valid, and all earlier ones
     with the same subject and alternative names are revoked.
+    """
+    bridges_only: _builtins.bool
+    """While access control is disabled, only MQTT bridges can refuse a device, so revoking one fails unless this is true.
+    If absent, it counts as false once the upgrade to 0.8.0 is finalized.
     """
     @_builtins.property
     def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1193,12 +1224,15 @@ class RevokeCertificateRequest(_message.Message):
         name: _builtins.str = ...,
         hosts: _abc.Iterable[_builtins.str] | None = ...,
         earlier_than: _builtins.bytes = ...,
+        bridges_only: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_bridges_only", b"_bridges_only", "bridges_only", b"bridges_only"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["earlier_than", b"earlier_than", "hosts", b"hosts", "key", b"key", "name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bridges_only", b"_bridges_only", "bridges_only", b"bridges_only", "earlier_than", b"earlier_than", "hosts", b"hosts", "key", b"key", "name", b"name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__bridges_only: _TypeAlias = _typing.Literal["bridges_only"]  # noqa: Y015
+    _WhichOneofArgType__bridges_only: _TypeAlias = _typing.Literal["_bridges_only", b"_bridges_only"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__bridges_only) -> _WhichOneofReturnType__bridges_only | None: ...
 
 Global___RevokeCertificateRequest: _TypeAlias = RevokeCertificateRequest  # noqa: Y015
 

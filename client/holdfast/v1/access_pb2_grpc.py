@@ -191,8 +191,8 @@ class AccessServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def DeleteUser(self, request, context):
-        """Deletes a user and revokes its API tokens. Nodes do not know which certificates have been issued, so you must
-        revoke the user's certificates yourself. Otherwise they would be valid for a new user with the same name.
+        """Deletes a user, and revokes its API tokens, its signing keys and the certificates that were issued for it so far.
+        None of them is valid for a later user with the same name, or for a wildcard user.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

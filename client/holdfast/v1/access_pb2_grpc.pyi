@@ -58,8 +58,8 @@ class AccessStub:
     SetUser: _grpc.UnaryUnaryMultiCallable[_access_pb2.SetUserRequest, _access_pb2.SetUserResponse]
     """Creates a user, or grants roles to a user and revokes them."""
     DeleteUser: _grpc.UnaryUnaryMultiCallable[_access_pb2.DeleteUserRequest, _access_pb2.DeleteUserResponse]
-    """Deletes a user and revokes its API tokens. Nodes do not know which certificates have been issued, so you must
-    revoke the user's certificates yourself. Otherwise they would be valid for a new user with the same name.
+    """Deletes a user, and revokes its API tokens, its signing keys and the certificates that were issued for it so far.
+    None of them is valid for a later user with the same name, or for a wildcard user.
     """
     ListRoles: _grpc.UnaryUnaryMultiCallable[_access_pb2.ListRolesRequest, _access_pb2.ListRolesResponse]
     """Lists the roles with their permissions."""
@@ -109,8 +109,8 @@ class AccessAsyncStub(AccessStub):
     SetUser: _aio.UnaryUnaryMultiCallable[_access_pb2.SetUserRequest, _access_pb2.SetUserResponse]  # type: ignore[assignment]
     """Creates a user, or grants roles to a user and revokes them."""
     DeleteUser: _aio.UnaryUnaryMultiCallable[_access_pb2.DeleteUserRequest, _access_pb2.DeleteUserResponse]  # type: ignore[assignment]
-    """Deletes a user and revokes its API tokens. Nodes do not know which certificates have been issued, so you must
-    revoke the user's certificates yourself. Otherwise they would be valid for a new user with the same name.
+    """Deletes a user, and revokes its API tokens, its signing keys and the certificates that were issued for it so far.
+    None of them is valid for a later user with the same name, or for a wildcard user.
     """
     ListRoles: _aio.UnaryUnaryMultiCallable[_access_pb2.ListRolesRequest, _access_pb2.ListRolesResponse]  # type: ignore[assignment]
     """Lists the roles with their permissions."""
@@ -205,8 +205,8 @@ class AccessServicer(metaclass=_abc_1.ABCMeta):
         request: _access_pb2.DeleteUserRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_access_pb2.DeleteUserResponse, _abc.Awaitable[_access_pb2.DeleteUserResponse]]:
-        """Deletes a user and revokes its API tokens. Nodes do not know which certificates have been issued, so you must
-        revoke the user's certificates yourself. Otherwise they would be valid for a new user with the same name.
+        """Deletes a user, and revokes its API tokens, its signing keys and the certificates that were issued for it so far.
+        None of them is valid for a later user with the same name, or for a wildcard user.
         """
 
     @_abc_1.abstractmethod

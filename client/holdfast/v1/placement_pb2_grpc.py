@@ -346,7 +346,7 @@ class PlacementServicer(object):
 
     def RemoveNode(self, request, context):
         """Removes (decommissions) a node. It must have no replicas left, not even of the placement group. Otherwise the call
-        is refused, and the error explains the next step.
+        is refused, and the error explains the next step. Its certificates are revoked, unless other nodes use them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -363,8 +363,8 @@ class PlacementServicer(object):
         """Creates a namespace with its first shards. Any jobs left by an earlier namespace with this name are deleted first.
         While access control is enabled, the call is refused if those jobs cannot be read.
 
-        Permissions that were granted on an earlier namespace with this name apply to the new one, and `explanation` lists
-        the roles concerned. If the namespace has a different owner now, revoke them before the first write.
+        Permissions that were granted on an earlier namespace with this name are removed first, and so are its access
+        settings. `explanation` lists them.
 
         With EVICTION_NOEVICT, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
         with the same setting.
@@ -393,7 +393,7 @@ class PlacementServicer(object):
         progress. `holdfast.jobs` cannot be deleted while it holds any job.
 
         Other namespaces can be deleted even while the jobs cannot be read. A job that is left behind does nothing in a new
-        namespace with the same name. Permissions on the namespace are kept: see CreateNamespace.
+        namespace with the same name. Permissions on the namespace apply again only if it is restored from a backup.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -103,7 +103,7 @@ class PlacementStub:
     """
     RemoveNode: _grpc.UnaryUnaryMultiCallable[_placement_pb2.RemoveNodeRequest, _placement_pb2.RemoveNodeResponse]
     """Removes (decommissions) a node. It must have no replicas left, not even of the placement group. Otherwise the call
-    is refused, and the error explains the next step.
+    is refused, and the error explains the next step. Its certificates are revoked, unless other nodes use them.
     """
     ListNamespaces: _grpc.UnaryUnaryMultiCallable[_placement_pb2.ListNamespacesRequest, _placement_pb2.ListNamespacesResponse]
     """Lists the namespaces with their settings."""
@@ -111,8 +111,8 @@ class PlacementStub:
     """Creates a namespace with its first shards. Any jobs left by an earlier namespace with this name are deleted first.
     While access control is enabled, the call is refused if those jobs cannot be read.
 
-    Permissions that were granted on an earlier namespace with this name apply to the new one, and `explanation` lists
-    the roles concerned. If the namespace has a different owner now, revoke them before the first write.
+    Permissions that were granted on an earlier namespace with this name are removed first, and so are its access
+    settings. `explanation` lists them.
 
     With EVICTION_NOEVICT, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
     with the same setting.
@@ -133,7 +133,7 @@ class PlacementStub:
     progress. `holdfast.jobs` cannot be deleted while it holds any job.
 
     Other namespaces can be deleted even while the jobs cannot be read. A job that is left behind does nothing in a new
-    namespace with the same name. Permissions on the namespace are kept: see CreateNamespace.
+    namespace with the same name. Permissions on the namespace apply again only if it is restored from a backup.
     """
     GetPlanning: _grpc.UnaryUnaryMultiCallable[_placement_pb2.GetPlanningRequest, _placement_pb2.GetPlanningResponse]
     """Returns the planner's limits, and which of its policies are paused."""
@@ -223,7 +223,7 @@ class PlacementAsyncStub(PlacementStub):
     """
     RemoveNode: _aio.UnaryUnaryMultiCallable[_placement_pb2.RemoveNodeRequest, _placement_pb2.RemoveNodeResponse]  # type: ignore[assignment]
     """Removes (decommissions) a node. It must have no replicas left, not even of the placement group. Otherwise the call
-    is refused, and the error explains the next step.
+    is refused, and the error explains the next step. Its certificates are revoked, unless other nodes use them.
     """
     ListNamespaces: _aio.UnaryUnaryMultiCallable[_placement_pb2.ListNamespacesRequest, _placement_pb2.ListNamespacesResponse]  # type: ignore[assignment]
     """Lists the namespaces with their settings."""
@@ -231,8 +231,8 @@ class PlacementAsyncStub(PlacementStub):
     """Creates a namespace with its first shards. Any jobs left by an earlier namespace with this name are deleted first.
     While access control is enabled, the call is refused if those jobs cannot be read.
 
-    Permissions that were granted on an earlier namespace with this name apply to the new one, and `explanation` lists
-    the roles concerned. If the namespace has a different owner now, revoke them before the first write.
+    Permissions that were granted on an earlier namespace with this name are removed first, and so are its access
+    settings. `explanation` lists them.
 
     With EVICTION_NOEVICT, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
     with the same setting.
@@ -253,7 +253,7 @@ class PlacementAsyncStub(PlacementStub):
     progress. `holdfast.jobs` cannot be deleted while it holds any job.
 
     Other namespaces can be deleted even while the jobs cannot be read. A job that is left behind does nothing in a new
-    namespace with the same name. Permissions on the namespace are kept: see CreateNamespace.
+    namespace with the same name. Permissions on the namespace apply again only if it is restored from a backup.
     """
     GetPlanning: _aio.UnaryUnaryMultiCallable[_placement_pb2.GetPlanningRequest, _placement_pb2.GetPlanningResponse]  # type: ignore[assignment]
     """Returns the planner's limits, and which of its policies are paused."""
@@ -460,7 +460,7 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.RemoveNodeResponse, _abc.Awaitable[_placement_pb2.RemoveNodeResponse]]:
         """Removes (decommissions) a node. It must have no replicas left, not even of the placement group. Otherwise the call
-        is refused, and the error explains the next step.
+        is refused, and the error explains the next step. Its certificates are revoked, unless other nodes use them.
         """
 
     @_abc_1.abstractmethod
@@ -480,8 +480,8 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         """Creates a namespace with its first shards. Any jobs left by an earlier namespace with this name are deleted first.
         While access control is enabled, the call is refused if those jobs cannot be read.
 
-        Permissions that were granted on an earlier namespace with this name apply to the new one, and `explanation` lists
-        the roles concerned. If the namespace has a different owner now, revoke them before the first write.
+        Permissions that were granted on an earlier namespace with this name are removed first, and so are its access
+        settings. `explanation` lists them.
 
         With EVICTION_NOEVICT, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
         with the same setting.
@@ -514,7 +514,7 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         progress. `holdfast.jobs` cannot be deleted while it holds any job.
 
         Other namespaces can be deleted even while the jobs cannot be read. A job that is left behind does nothing in a new
-        namespace with the same name. Permissions on the namespace are kept: see CreateNamespace.
+        namespace with the same name. Permissions on the namespace apply again only if it is restored from a backup.
         """
 
     @_abc_1.abstractmethod

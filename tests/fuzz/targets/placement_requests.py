@@ -5,6 +5,7 @@ The handlers run on a state without a node, because a node would dial the addres
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
@@ -77,6 +78,7 @@ _HANDLERS = PlacementAdmin(
     SimpleNamespace(addresses=SimpleNamespace(replicas_of=lambda _: ())),
     SimpleNamespace(handler=lambda act: act, propose=_propose, confirmed=_confirmed),
     SimpleNamespace(ask=_answered),
+    SimpleNamespace(lock=contextlib.nullcontext(), nodes=list),
 ).handlers()
 _CONTROLLER = SimpleNamespace(
     progress={},

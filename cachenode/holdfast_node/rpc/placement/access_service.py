@@ -57,7 +57,7 @@ class AccessWriter:
         self.lock = asyncio.Lock()
         self.leader = leader
         self.sync = sync
-        self._nodes = nodes
+        self.nodes = nodes
 
     async def commit(self, leading: Leading, rows: Rows) -> int:
         """Commits rows to the access table and returns the resulting version, or raises HoldfastError."""
@@ -71,7 +71,7 @@ class AccessWriter:
 
         With `need_tls`, it also checks that no node accepts plaintext. Raises HoldfastError if a check fails.
         """
-        for node in self._nodes():
+        for node in self.nodes():
             if not node.is_up:
                 raise error(Reason.CONDITION_FAILED, f"node {node.id} is down: start it, or remove it")
             if need_tls and node.tls != "require":
@@ -86,7 +86,7 @@ class AccessWriter:
 
         `hosts` are the hosts that the revoked certificate names.
         """
-        nodes = self._nodes()
+        nodes = self.nodes()
         if users := [node for node in nodes if revoked.find(node.keys)]:
             key = revoked.find(users[0].keys)
             what = f"the key {key}" if key in users[0].keys else "an earlier certificate"
@@ -165,7 +165,9 @@ class AccessService:
     async def _change(self, name: str, leading: Leading, request: Any) -> Any:
         request.DiscardUnknownFields()  # parts of it are stored
         async with self._writer.lock:
-            change = Change(leading.state.access, leading.state.namespaces, leading.now_ms)
+            change = Change(
+                leading.state.access, leading.state.namespaces, leading.now_ms, leading.state.level
+            )
             fields = _CHANGES[name](change, request)
             if name == "EnableAccess":
                 self._writer.check_nodes(need_tls=True)

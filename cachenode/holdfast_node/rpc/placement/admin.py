@@ -16,7 +16,7 @@ from holdfast._shared.text import count_text, group_text
 from holdfast.errors import HoldfastError, NoQuorumError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
-from holdfast_node.access.table import RESTORE, ROLE
+from holdfast_node.access.table import RESTORE
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.config.addresses import is_loopback
 from holdfast_node.node.forwarder import Forwarder
@@ -39,6 +39,8 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.placement import convert as placement_convert
+from holdfast_node.rpc.placement import name_reuse
+from holdfast_node.rpc.placement.access_service import AccessWriter
 from holdfast_node.rpc.placement.confirmation import confirm_settings
 from holdfast_node.rpc.placement.leader import LeaderAction, LeaderCalls, Leading
 
@@ -56,12 +58,18 @@ class PlacementAdmin:
     """The Placement handlers for plans, nodes, namespaces and the planner."""
 
     def __init__(
-        self, context: NodeContext, core: NodeCore, leader: LeaderCalls, forwarder: Forwarder
+        self,
+        context: NodeContext,
+        core: NodeCore,
+        leader: LeaderCalls,
+        forwarder: Forwarder,
+        access: AccessWriter,
     ) -> None:
         self._context = context
         self._core = core
         self._leader = leader
         self._forwarder = forwarder
+        self._access = access
         self._replacing = asyncio.Lock()
         self._fitting = asyncio.Lock()
 
@@ -318,8 +326,14 @@ class PlacementAdmin:
         refusal = removal_refusal(leading.state, request.node, down)
         if refusal is not None:
             raise placement_convert.refusal(refusal)
+        views = self._access.nodes()
         answer = await self._leader.propose(leading, commands.RemoveNode(request.node), request.dry_run)
-        return pb.RemoveNodeResponse(node=self._node(leading, answer), explanation=answer.explanation)
+        assert answer.node is not None, "the answer to a change of a node contains the node"
+        notes = [answer.explanation]
+        if not request.dry_run:
+            notes.append(await name_reuse.after_removal(self._access, leading, answer.node, views))
+        explanation = ". ".join(filter(None, notes))
+        return pb.RemoveNodeResponse(node=self._node(leading, answer), explanation=explanation)
 
     def _node(self, leading: Leading, answer: Answer) -> pb.Node:
         assert answer.node is not None, "the answer to a change of a node contains the node"
@@ -374,12 +388,17 @@ class PlacementAdmin:
         )
         if isinstance(command, Refusal):
             raise placement_convert.refusal(command)
+        await self._leader.propose(leading, command, dry_run=True)  # so that a refusal removes no permission
+        removed = await name_reuse.before_creation(
+            self._access, leading, namespace.name, dry_run=request.dry_run
+        )
         answer = await self._leader.propose(leading, command, request.dry_run)
         message = placement_convert.namespace_message(namespace, (), {})
         message.shards = len(command.shards)
         notes = placement_convert.budget_notes(message, request.namespace.budget_bytes)
         notes += shortage_warnings(leading.state, leading.loads, leading.now_ms, namespace, command.shards)
-        notes += _permissions_notes(leading, namespace.name)
+        if removed:
+            notes.append(removed)
         if not (request.dry_run or namespace.eviction.evicts):  # a new shard evicts until it has its policy
             remedy = f"run `holdfast namespace set {namespace.name} --noevict`"
             await confirm_settings(leading, namespace.name, self._context.now, remedy)
@@ -452,6 +471,8 @@ class PlacementAdmin:
             )
         check_not_restoring(leading, request.name)
         shards = leading.state.shards_of(request.name)  # before they are deleted
+        if not request.dry_run:
+            await name_reuse.before_deletion(self._access, leading, request.name)
         answer = await self._leader.propose(leading, commands.DeleteNamespace(request.name), request.dry_run)
         assert answer.namespace is not None, "the answer to a change of a namespace contains it"
         message = placement_convert.namespace_message(
@@ -565,23 +586,6 @@ def check_not_restoring(leading: Leading, name: str) -> None:
     if restore is not None and name in restore.namespaces:
         message = f"namespace {name} is being restored: wait, or run `holdfast backup restore --abort`"
         raise error(Reason.CONDITION_FAILED, message)
-
-
-def _permissions_notes(leading: Leading, name: str) -> list[str]:
-    """Returns a warning if roles still have permissions on an earlier namespace of this name.
-
-    Permissions outlive a namespace, so that it can be restored or recreated, but its owner may change.
-    """
-    roles = leading.state.access.each(ROLE)
-    names = sorted(role.name for role in roles if any(right.namespace == name for right in role.rights))
-    if not names or not leading.call.caller.grants("Placement/CreateNamespace").is_admin:
-        return []
-    warning = (
-        f"Warning: the users and devices of an earlier namespace {name} have permissions on this one,"
-        f" through the roles {', '.join(names)}. If it has another owner, revoke them: see `holdfast role"
-        f" show {names[0]}`"
-    )
-    return [warning]
 
 
 def _replaced_by(state: PlacementState, request: pb.JoinClusterRequest) -> Node | None:

@@ -27,6 +27,7 @@ from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler, Method, methods_of
+from holdfast_node.rpc.placement.access_service import AccessWriter
 from holdfast_node.rpc.placement.admin import PlacementAdmin
 from holdfast_node.rpc.placement.digests import DigestComputer, set_digest
 from holdfast_node.rpc.placement.leader import LeaderCalls
@@ -69,13 +70,20 @@ class Cluster(Protocol):
 class PlacementService:
     """The handlers of the Placement service."""
 
-    def __init__(self, context: NodeContext, cluster: Cluster, core: NodeCore, forwarder: Forwarder) -> None:
+    def __init__(
+        self,
+        context: NodeContext,
+        cluster: Cluster,
+        core: NodeCore,
+        forwarder: Forwarder,
+        access: AccessWriter,
+    ) -> None:
         self._context = context
         self._cluster = cluster
         self._core = core
         self._forwarder = forwarder
         self.leader = leader = LeaderCalls(context, core, forwarder)
-        self.admin = PlacementAdmin(context, core, leader, forwarder)
+        self.admin = PlacementAdmin(context, core, leader, forwarder, access)
         self._upgrade = UpgradeCalls(context, core, leader, cluster.nodes)
         self._usage = UsageCalls(context, core, forwarder)
         self._digests = DigestComputer(self._has_capacity_for_images)

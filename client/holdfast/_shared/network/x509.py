@@ -21,6 +21,7 @@ _KEY_USAGE, _EXTENDED_KEY_USAGE = bytes.fromhex("551d0f"), bytes.fromhex("551d25
 _ALTERNATIVE_NAMES: Final = bytes.fromhex("551d11")
 _COMMENT: Final = bytes.fromhex("6086480186f842010d")  # Netscape's, which every TLS library tolerates
 _RENEWAL: Final = re.compile(rb"renews ([0-9a-f]{16}/[0-9]{13})")
+_ISSUED: Final = re.compile(rb"issued ([0-9]{1,13})")
 RENEWALS_MAX: Final = 32
 _DIGITAL_SIGNATURE: Final = 0x80
 _SERVER_AND_CLIENT: Final = {bytes.fromhex("2b06010505070301"), bytes.fromhex("2b06010505070302")}
@@ -35,6 +36,8 @@ class Fields(NamedTuple):
         has_both_usages: Whether it permits serverAuth and clientAuth, or has no extended key usage extension.
         names: A hash of the subject and the alternative names, in hex. A renewal preserves it.
         renewals: The latest renewals that led to this certificate, in the form of `revoked.renewal`.
+        issued_ms: When its holder got it, or a lower bound. `holdfast certs` records that time, because
+            validity is backdated, and preserves it when it renews the certificate of a client or device.
     """
 
     key: str
@@ -46,6 +49,7 @@ class Fields(NamedTuple):
     has_both_usages: bool
     names: str
     renewals: tuple[str, ...]
+    issued_ms: int
 
 
 class _Value(NamedTuple):
@@ -71,10 +75,20 @@ def fields_of(der: bytes) -> Fields:
         raise ValueError("it ends too early") from None
     digest = hashlib.sha256(key.encoded).hexdigest()
     names = hashlib.sha256(subject.encoded + extensions.get(_ALTERNATIVE_NAMES, b"")).hexdigest()[:32]
-    renewals = tuple(map(bytes.decode, _RENEWAL.findall(extensions.get(_COMMENT, b""))[-RENEWALS_MAX:]))
+    comment = extensions.get(_COMMENT, b"")
+    renewals = tuple(map(bytes.decode, _RENEWAL.findall(comment)[-RENEWALS_MAX:]))
     return Fields(
-        digest, subject.content, issuer.content, valid_from, valid_until, can_sign, has_both, names, renewals
-    )
+        digest, subject.content, issuer.content, valid_from, valid_until, can_sign, has_both, names, renewals,
+        _issued_ms(comment, valid_from),
+    )  # fmt: skip
+
+
+def _issued_ms(comment: bytes, valid_from: float) -> int:
+    if recorded := _ISSUED.search(comment):
+        return int(recorded[1])
+    if _RENEWAL.search(comment):  # by an older release, so the first certificate can have any age
+        return 0
+    return max(0, 1000 * int(valid_from))
 
 
 def fields_in(pem: bytes) -> Iterator[tuple[bytes, Fields]]:

@@ -1,4 +1,4 @@
-"""What `holdfast token list` and `show` print."""
+"""What `holdfast token` prints and refuses by itself."""
 
 from __future__ import annotations
 
@@ -18,3 +18,12 @@ def test_only_an_expired_token_is_marked(monkeypatch, expires_ms, is_expired):
     assert ("(expired)" in console.run("token", "list").stdout) is is_expired
     assert console.json("token", "list")[0]["expired"] is is_expired
     assert console.json("token", "show", "a")["expired"] is is_expired
+
+
+def test_tokens_of_a_fleet_that_could_not_be_extended_are_not_created(monkeypatch, tmp_path):
+    monkeypatch.setattr(token, "call_admin", lambda *_, **__: pytest.fail("the cluster was called"))
+    (names := tmp_path / "names").write_text("lamp-1\n")
+
+    result = Console().run("token", "create", "lamps", "--devices", str(names))
+
+    assert (result.exit_code, result.stdout, "add --key FILE" in result.stderr) == (2, "", True)

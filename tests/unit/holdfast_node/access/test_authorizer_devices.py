@@ -39,6 +39,7 @@ class Cluster:
         return answer
 
     def create(self, user="lamps", now_s=None, **fields):
+        fields["never_expires"] = not fields.get("ttl_ms")
         return self.change("create_device_token", pb.CreateDeviceTokenRequest(user=user, **fields), now_s)
 
     def signer(self, user="lamps"):
@@ -92,13 +93,15 @@ def test_each_kind_of_credential_gives_the_document_and_no_other_right_of_its_us
 
 def test_a_name_that_no_user_can_have_is_a_device_of_the_user_that_covers_it(cluster):
     """In CreateToken and in a certificate. A pattern and a name without a user are refused."""
-    secret = cluster.change("create_token", pb.CreateTokenRequest(user="lamp-a4:cf"))["secret"]
+    secret = cluster.change("create_token", pb.CreateTokenRequest(user="lamp-a4:cf", never_expires=True))[
+        "secret"
+    ]
 
     assert [cluster.reaches(each) for each in (secret, Holder(device="lamp-a4:cf"))] == ["lamp-a4:cf"] * 2
     assert cluster.reaches(Holder(device="pump:1")) is None
     for name, cause in (("lamp-*", "without *"), ("pump:1", "--device NAME"), ("lamp-\n", "control")):
         with pytest.raises(HoldfastError) as refused:
-            cluster.change("create_token", pb.CreateTokenRequest(user=name))
+            cluster.change("create_token", pb.CreateTokenRequest(user=name, never_expires=True))
         assert cause in refused.value.message
 
 
@@ -156,10 +159,13 @@ def test_a_key_has_one_row_one_user_and_its_latest_expiry(cluster):
 @pytest.mark.parametrize("user", ["lamps", "lamp-*"])
 def test_tokens_of_devices_end_with_their_user(cluster, user):
     """And stay ended if it is created again."""
-    tokens = cluster.create(user, device="lamp-:")["secret"], cluster.signer(user)[0].token("lamp-:")
+    signer = cluster.signer(user)[0]
+    tokens = cluster.create(user, device="lamp-:")["secret"], signer.token("lamp-:")
     cluster.change("delete_user", pb.DeleteUserRequest(name=user))
     cluster.change("set_user", pb.SetUserRequest(name=user, create=True, grant=["lamp"]))
 
+    with pytest.raises(HoldfastError, match="is revoked: use a new one"):
+        cluster.create(user, public_key=signer.public_key)
     assert [cluster.reaches(token) for token in tokens] == [None, None]
 
 
@@ -176,10 +182,10 @@ def test_a_revoked_name_ends_each_credential_of_the_device_and_no_other(cluster)
     """Also of a user that is the device. Never of an administrator or a user that only has its name."""
     cluster.change("set_user", pb.SetUserRequest(name="pump-*", create=True, grant=["lamp"]))
     cluster.change("set_user", pb.SetUserRequest(name="billing", create=True, grant=["monitor"]))
-    signer = cluster.signer()[0]
+    signer, of_user = cluster.signer()[0], pb.CreateTokenRequest(user="pump-1", never_expires=True)
     proofs = (
         cluster.create(device="pump-1")["secret"], signer.token("pump-1"), Holder("lamps", device="pump-1"),
-        Holder("pump-1"), cluster.change("create_token", pb.CreateTokenRequest(user="pump-1"))["secret"],
+        Holder("pump-1"), cluster.change("create_token", of_user)["secret"],
     )  # fmt: skip
     for name in ("pump-1", "lamps", "billing"):
         cluster.change("revoke_certificate", pb.RevokeCertificateRequest(key=revocation_key(name)))

@@ -374,7 +374,7 @@ def sent_on(
                 if peer not in silent:
                     await stack.enter_async_context(peer.serving())
             handler: Any = PlacementAdmin(
-                served, core, LeaderCalls(served, core, forwarder), forwarder
+                served, core, LeaderCalls(served, core, forwarder), forwarder, SimpleNamespace()
             ).handlers()[verb]
             caller: Any = SimpleNamespace(forwarded=lambda: "ann:1 7")
             call = Call(caller, time.monotonic(), 30)
