@@ -137,7 +137,7 @@ def measure_trigger(rows=100_000):
     with set_up(rows) as setup, tempfile.NamedTemporaryFile("w") as script:
         setup.create_table("plain", rows)
         setup.follow()
-        setup.run("job", "pause", "lamps")
+        setup.run("job", "pause", "fleet/lamps")
         figures = {table: ([], [], []) for table in ("plain", "lamps")}
         for number in range(5):
             for table in sorted(figures, reverse=bool(number % 2)):

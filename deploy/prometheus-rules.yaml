@@ -445,7 +445,7 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastchangesrefused
           summary: "Consumer {{ $labels.consumer }} in namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }} has refused changes, which wait for an operator"
-          action: "Run holdfast write-behind refused to see why. Fix the cause, and then retry or discard them."
+          action: "Run holdfast write-behind refused JOB -n {{ $labels.namespace }} to see why. Fix the cause, and then retry or discard them."
       - alert: HoldfastHostCrowded
         expr: max by (cluster) (max_over_time(holdfast_findings{kind="host-crowded"}[2m])) > 0
         for: 30m
@@ -514,7 +514,7 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastjobstopped
           summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} has stopped and is waiting for an operator"
-          action: "Run holdfast job show to see the cause and the command that resolves it."
+          action: "Run holdfast job show {{ $labels.namespace }}/{{ $labels.name }} to see the cause and the command that resolves it."
       - alert: HoldfastJobFailing
         # The first half looks back, because such a job moves between workers. The second finds a job that works
         # for a moment between its failures.
@@ -526,7 +526,7 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastjobfailing
           summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} keeps failing"
-          action: "Run holdfast job show to see the cause. The job resumes automatically once it is fixed."
+          action: "Run holdfast job show {{ $labels.namespace }}/{{ $labels.name }} to see the cause. The job resumes automatically once it is fixed."
       - alert: HoldfastJobLagging
         expr: max by (cluster, namespace, name) (holdfast_job_lag_seconds{kind!="follow"}) > 60
         for: 5m
@@ -543,7 +543,7 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfasttablebehind
           summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} is more than two minutes behind its table, and its backlog may be growing"
-          action: "Run holdfast follow status to see the backlog and the cause."
+          action: "Run holdfast follow status {{ $labels.namespace }}/{{ $labels.name }} to see the backlog and the cause."
       - alert: HoldfastTableTriggerMissing
         expr: max by (cluster, namespace, name) (holdfast_table_trigger_missing) == 1
         for: 1m
@@ -551,7 +551,7 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfasttabletriggermissing
           summary: "The table of job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} has no working trigger, so its changes do not arrive"
-          action: "Run the SQL that holdfast follow status --sql prints."
+          action: "Run the SQL that holdfast follow status {{ $labels.namespace }}/{{ $labels.name }} --sql prints."
       - alert: HoldfastTableRowsRefused
         expr: max by (cluster, namespace, name) (holdfast_table_refused_rows) > 0
         for: 1m
@@ -559,14 +559,14 @@ groups:
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfasttablerowsrefused
           summary: "Job {{ $labels.namespace }}/{{ $labels.name }} of cluster {{ $labels.cluster }} cannot store some rows of its table, whose devices keep their earlier settings"
-          action: "Run holdfast follow status to see the rows and the reasons. Correct the rows or the schema."
+          action: "Run holdfast follow status {{ $labels.namespace }}/{{ $labels.name }} to see the rows and the reasons. Correct the rows or the schema."
       - alert: HoldfastRolloutAborted
         expr: max by (cluster, namespace, name) (holdfast_rollout_aborted) == 1
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastrolloutaborted
           summary: "Rollout {{ $labels.name }} in namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }} has aborted, and some devices still have its values"
-          action: "Run holdfast rollout status to see why. Then run holdfast rollout undo, or holdfast rollout abort to keep the values."
+          action: "Run holdfast rollout status {{ $labels.name }} -n {{ $labels.namespace }} to see why. Then run holdfast rollout undo {{ $labels.name }} -n {{ $labels.namespace }}, or holdfast rollout abort {{ $labels.name }} -n {{ $labels.namespace }} to keep the values."
       - alert: HoldfastMirrorBehind
         expr: max by (cluster, namespace) (holdfast_mirror_age_seconds) > 60
         for: 5m

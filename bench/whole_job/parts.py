@@ -206,7 +206,7 @@ def take_over(site: Site, _figures: Figures) -> None:
         for rollout in client.rollouts.list():
             if rollout.state == "paused":
                 client.rollouts.resume(rollout.name)
-    site.command("follow compare lamps --take-over")
+    site.command("follow compare fleet/lamps --take-over")
 
 
 class Part(NamedTuple):

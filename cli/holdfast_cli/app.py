@@ -83,7 +83,7 @@ GROUPS: dict[str, dict[str, tuple[ModuleType, str]]] = {
         "history": (history, "Shows who changed a key, when, and its old and new values."),
         "load": (load, "Loads keys from a file or from a running Redis."),
         "warm": (warm, "Warms the cache from a database, a file or a cluster."),
-        "sample-settings": (sample_settings, "Generates sample data for `holdfast load`."),
+        "sample-settings": (sample_settings, "Generates sample data for `load`."),
         "follow": (follow, "Keeps devices or cached keys in step with a table."),
         "consumer": (consumer, "Manages consumers and reads their change queues."),
         "write-behind": (write_behind, "Stores keys in a database table, in the background."),

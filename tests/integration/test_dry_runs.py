@@ -197,7 +197,7 @@ def test_taking_a_job_apart_by_hand_warns(cluster):
 
     for line in ("consumer drop write-behind.orders -n small --discard", f"del v1/jobs/shop/other -n {JOBS}"):
         done = run(cluster, line)
-        assert (done.exit_code, "`holdfast job delete`" in done.stderr) == (OK, True)
+        assert (done.exit_code, "job delete" in done.stderr) == (OK, True)
 
 
 def test_a_drain_warns_by_id_as_by_host(cluster):

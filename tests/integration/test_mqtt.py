@@ -339,9 +339,9 @@ def test_a_persistent_session_does_not_count_as_connected(cluster, broker, devic
 def test_a_device_that_the_log_has_not_named_gets_a_change_with_its_deadline(cluster, broker, devices):
     """It has connected before the bridge, and was never heard. An empty delta finds its subscription."""
     devices.update("early", {"a": 0})
-    cluster.run("job pause mqtt")
+    cluster.run("job pause fleet/mqtt")
     with Device(broker, "early") as device:
-        cluster.run("job resume mqtt")
+        cluster.run("job resume fleet/mqtt")
         device.next("update/delta")
         cluster.run("rollout start early a=1 -n fleet --device early")
         assert device.next("update/delta", where=lambda body: body["state"] != {"a": 0})["state"] == {}
@@ -369,9 +369,9 @@ def test_a_device_that_was_off_never_sees_an_aborted_value(cluster, broker, devi
 def test_a_report_that_may_be_a_last_will_is_no_sign_of_life(cluster, broker, devices):
     """While a rollout listens. The next message proves it, but only for the time at which it came."""
     devices.update("will", reported={"a": 0})
-    cluster.run("job pause mqtt")  # so that the log does not vouch for it
+    cluster.run("job pause fleet/mqtt")  # so that the log does not vouch for it
     with Device(broker, "will") as device:
-        cluster.run("job resume mqtt")
+        cluster.run("job resume fleet/mqtt")
         cluster.run("rollout start will a=1 -n fleet --device will --heard-again")
         device.next("update/delta", where=lambda body: body["state"])
         device.report("1", {"a": 1})
@@ -389,7 +389,7 @@ def test_a_bridge_that_was_down_catches_up_in_both_directions(cluster, broker, d
     with Device(broker, "lamp") as lamp, Device(broker, "flood") as flood:
         lamp.ask("update", {"state": {"reported": {"mode": "old"}}}, retain=True)
         lamp.report("1", {"mode": "new"})
-        cluster.run("job pause mqtt")
+        cluster.run("job pause fleet/mqtt")
         devices.update("lamp", {"level": 5})
         for _ in range(200):
             flood.paho.publish(
@@ -397,7 +397,7 @@ def test_a_bridge_that_was_down_catches_up_in_both_directions(cluster, broker, d
             )
         flood.send("update", {"state": {"reported": {"n": "last"}}, "clientToken": "last"})
         lamp.send("update", {"state": {"reported": {"late": 1}}, "clientToken": "2"})
-        cluster.run("job resume mqtt")
+        cluster.run("job resume fleet/mqtt")
         assert lamp.next("update/accepted", where=lambda body: body.get("clientToken") == "2")
         assert lamp.next("update/delta")["state"] == {"level": 5}
         assert lamp.ask("get")["state"]["reported"] == {"mode": "new", "late": 1}
@@ -409,10 +409,10 @@ def test_a_bridge_that_was_down_catches_up_in_both_directions(cluster, broker, d
 def test_a_report_with_qos_0_waits_for_a_bridge_that_is_down(cluster, broker, devices):
     """The message with QoS 1 shows that the broker has taken it."""
     with Device(broker, "hasty") as device:
-        cluster.run("job pause mqtt")
+        cluster.run("job pause fleet/mqtt")
         device.paho.publish(device.topic + "update", json.dumps({"state": {"reported": {"a": 1}}}), 0)
         device.send("get", {"clientToken": "g"})
-        cluster.run("job resume mqtt")
+        cluster.run("job resume fleet/mqtt")
         assert device.next("get/accepted", "get/rejected").get("state") == {"reported": {"a": 1}}
 
 
@@ -427,10 +427,10 @@ def test_a_device_that_crashes_during_the_soak_time_is_bad(cluster, broker, devi
         eventually(lambda: devices.get(name).connection.state == "connected", "the bridge has noted it")
         device.paho.loop_stop()
         if name == "unwatched":
-            cluster.run("job pause mqtt")
+            cluster.run("job pause fleet/mqtt")
             eventually(lambda: devices.get(name).connection.state == "unknown", "the bridge has ended")
         device.paho.socket().close()
-        cluster.run("job resume mqtt")
+        cluster.run("job resume fleet/mqtt")
         assert "was aborted" in str(cluster.run(f"rollout status {name} --wait -n fleet", 1))
     (bad,) = cluster.run(f"rollout status {name} --devices bad -n fleet")["devices"]
     assert bad["detail"] == "it has lost its connection during the soak time"
@@ -440,10 +440,10 @@ def test_a_device_that_crashes_during_the_soak_time_is_bad(cluster, broker, devi
 def test_a_device_may_do_more_if_the_job_allows_it(cluster, broker, devices):
     """The schema holds for it too. A change while the job starts again is sent as well."""
     with Device(broker, "switch") as switch:
-        cluster.run("job pause mqtt")
+        cluster.run("job pause fleet/mqtt")
         devices.update("switch", {"on": True, "level": 1})
         cluster.run(f"{CREATE} --allow desired,delete,named --replace")
-        cluster.run("job resume mqtt")
+        cluster.run("job resume fleet/mqtt")
         assert switch.next("update/delta")["state"] == {"on": True, "level": 1}
         devices.set_schema({"properties": {"limited": {"maximum": 1}}})
         assert switch.ask("update", {"state": {"desired": {"limited": 2}}, "clientToken": "l"})["code"] == 400

@@ -191,7 +191,7 @@ def test_a_living_source_is_only_handed_over_and_loses_no_write(regions):
     with eu.client("shop") as client:
         client.rollouts.start("defaults", {"a": 1}, all_devices=True, standing=True)
     assert "rollout defaults has not ended" in us.refuses("mirror promote shop --planned")
-    eu("job delete defaults --confirm defaults")
+    eu("job delete shop/defaults --confirm defaults")
 
     def write():  # noqa: RET503 - the loop has no end
         with eu.client("shop") as client:

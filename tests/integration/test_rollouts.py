@@ -86,9 +86,9 @@ def test_a_rollout_that_has_not_ended_is_not_deleted_by_accident(cluster, client
     """Only its job can undo it, and it would write the successor of a deleted namespace."""
     client.rollouts.start("live", {"live": 1}, devices=NAMES[:1])
 
-    assert "rollout abort live" in str(cluster.run("job delete live", 2))
+    assert "rollout abort live" in str(cluster.run("job delete fleet/live", 2))
     assert "has not ended" in str(cluster.run("namespace delete fleet --confirm fleet --dry-run", 3))
-    assert cluster.run("job delete live --confirm live")["deleted"]
+    assert cluster.run("job delete fleet/live --confirm live")["deleted"]
 
 
 def test_a_bad_setting_aborts_and_is_undone_and_a_good_one_reaches_all(cluster, client):

@@ -239,8 +239,9 @@ def test_a_job_that_does_not_fit_a_worker_is_left_alone_with_the_reason(cluster,
 
     (cluster.home / "worker.toml").write_text(CONFIG + '[destinations.later]\nurl = "sqlite:///later.db"\n')
     reaches(cluster, "early", "running")
-    for name in reasons:
-        cluster.run(f"job delete {name}")
+    assert "if you mean other/foreign" in str(cluster.run("job delete foreign", 1))
+    for name, (fields, _) in reasons.items():
+        cluster.run(f"job delete {name} -n {fields.get('namespace', 'default')}")
 
 
 def test_a_worker_is_not_ready_while_a_job_lacks_only_the_list_of_namespaces(cluster, running):
@@ -318,7 +319,7 @@ def test_a_restore_brings_jobs_back_paused(cluster, keys, running, tmp_path):
     restore = f"backup restore {tmp_path}/backup -n {JOBS}"
     assert "stores the job" in str(cluster.run(restore, 3))
     for job in cluster.run("job list")["jobs"]:
-        cluster.run(f"job delete {job['name']}")
+        cluster.run(f"job delete {job['namespace']}/{job['name']}")
     _, before = beat(keys, "saved")
 
     assert "paused" in cluster.run(restore)["notes"][0]

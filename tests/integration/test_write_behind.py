@@ -125,9 +125,9 @@ def test_a_stored_job_runs_with_options_that_the_command_no_longer_takes(site):
         for risk in risks:
             assert "is not one of" in site.run(f"{create} --accept {risk}", USAGE)["error"]
         site.run(create)
-        site.run("job pause former")
+        site.run("job pause former/former")
         asyncio.run(store_as_0_7_0_did())
-        site.run("job resume former")
+        site.run("job resume former/former")
         stored(client, "k", "2.75")
     assert site.sql("SELECT * FROM former") == [("k", 3)]
 
@@ -192,12 +192,12 @@ def test_refused_writes_are_listed_tried_again_and_discarded(site):
             (k, f"parent of {k}") for k in "abcd"
         ]
 
-        assert site.run("write-behind discard orphans a") == {"discarded": 1}
+        assert site.run("write-behind discard orphans/orphans a") == {"discarded": 1}
         site.sql(
             "INSERT INTO parents VALUES ('parent of a'), ('parent of b'), ('parent of c'), ('parent of d')"
         )
         stored(client, "b", "parent of a")
-        assert site.run("write-behind retry orphans")["refused"] == 0
+        assert site.run("write-behind retry orphans/orphans")["refused"] == 0
     assert site.sql("SELECT * FROM orphans ORDER BY key") == [
         ("b", "parent of a"), ("c", "parent of c"), ("d", "parent of d"),
     ]  # fmt: skip
@@ -211,7 +211,7 @@ def test_a_deferred_write_is_not_discarded(site):
         client.changes.confirm(
             client.changes.take("write-behind.soon"), {b"a": "no", b"b": "not yet: locked"}
         )
-        assert site.run("write-behind discard soon --all") == {"discarded": 1}
+        assert site.run("write-behind discard soon/soon --all") == {"discarded": 1}
 
 
 def test_a_command_that_fails_leaves_no_job_and_a_table_has_one(site):
@@ -283,7 +283,7 @@ def test_a_database_that_has_lost_transactions_stops_the_job_until_the_cache_is_
         site.sql("UPDATE holdfast_positions SET position = position - 1 WHERE table_name = 'lost'")
         client.remove("removed")
         site.await_problem("lost", "stopped", "the database has lost transactions")
-        site.run("write-behind resolve lost --trust cache")
+        site.run("write-behind resolve lost/lost --trust cache")
     assert site.sql("SELECT * FROM lost") == [("k", "new")]
 
 
@@ -295,8 +295,8 @@ def test_a_queue_that_is_gone_stops_the_job_until_the_database_is_trusted(site):
         client.changes.drop("write-behind.gap", discard=True)
         client.put_many({"p/k": "older", "other": "stays"})
         site.await_problem("gap", "stopped", "its queue is gone")
-        site.run("write-behind resolve gap --trust database", USAGE)
-        site.run("write-behind resolve gap --trust database --confirm gap")
+        site.run("write-behind resolve gap/gap --trust database", USAGE)
+        site.run("write-behind resolve gap/gap --trust database --confirm gap")
         assert [item.key for item in client.scan(prefix="")] == [b"other"]
         stored(client, "p/next", "v")
     assert site.sql("SELECT * FROM gap ORDER BY key") == [("k", "row"), ("next", "v")]
@@ -421,7 +421,7 @@ def tree(site, name, action):
     site.sql(f"CREATE TABLE {name} (key TEXT PRIMARY KEY, value TEXT {link}, old INT)")
     site.sql(f"INSERT INTO {name} VALUES ('root', NULL, NULL), ('a', 'root', 1)")
     site.run(f"write-behind create {name} -n {name} --table {name} --accept late-removals")
-    site.run(f"job pause {name} --wait 30s")
+    site.run(f"job pause {name}/{name} --wait 30s")
 
 
 @pytest.mark.parametrize("action", ["CASCADE", "RESTRICT"])
@@ -431,7 +431,7 @@ def test_a_child_that_is_written_after_its_parent_was_renewed_gets_the_new_row(s
         tree(site, name, action)
         for key, parent in (("child", None), ("a", None), ("a", "root"), ("child", "a")):
             client.put(key, parent) if parent else client.remove(key)
-        site.run(f"job resume {name}")
+        site.run(f"job resume {name}/{name}")
         for key in ("a", "child"):
             client.changes.wait(key)
     rows = site.sql(f"SELECT * FROM {name} WHERE key <> 'root' ORDER BY key")
@@ -452,7 +452,7 @@ def test_a_child_that_is_written_before_the_removal_protects_its_parent(site, na
         if name == "other_shard":
             groups = (site.run(f"shard locate {key} -n {name}")["group"] for key in ("a", "child"))
             site.run("shard merge {} {} --wait".format(*groups))
-        site.run(f"job resume {name}")
+        site.run(f"job resume {name}/{name}")
         client.changes.wait("child")
         with pytest.raises(HoldfastError, match="earlier removal"):
             client.changes.wait("a")
@@ -592,8 +592,8 @@ def test_a_refused_increment_does_not_come_back_with_the_next_one(site, ttl_ms):
 
 def restart(site, client, name, key):
     """Returns when the job has started again, and has gone through all that is set aside."""
-    site.run(f"job pause {name} --wait 30s")
-    site.run(f"job resume {name}")
+    site.run(f"job pause {name}/{name} --wait 30s")
+    site.run(f"job resume {name}/{name}")
     eventually(lambda: "retried" in (site.run(f"job show {name}")["progress"] or {}).get("details", ()), name)
     stored(client, key, "later")
 
@@ -615,7 +615,7 @@ def test_a_refused_write_is_invalidated_and_comes_back_only_on_request(site):
         site.sql("UPDATE final SET value = 'newer ' || key")
         restart(site, client, "final", "p/c")
         assert cache.get("b") == "newer b"
-        assert site.run("write-behind retry final") == {"stored": 1, "refused": 0}
+        assert site.run("write-behind retry final/final") == {"stored": 1, "refused": 0}
         assert cache.get("b") == "taken"
 
 
@@ -630,10 +630,10 @@ def test_a_comparison_does_not_store_a_refused_write(site):
         [(writer,)] = site.sql(query)
         with pytest.raises(HoldfastError, match="CHECK"):
             stored(client, "k", "refused")
-        site.run("job pause again --wait 30s")
+        site.run("job pause again/again --wait 30s")
         site.sql(f"UPDATE holdfast_positions SET writer = '{writer}' WHERE table_name = 'again'")
         site.sql("UPDATE again SET value = 'direct', most = 'z'")
-        site.run("write-behind resolve again")
+        site.run("write-behind resolve again/again")
     assert site.sql("SELECT value FROM again") == [("direct",)]
 
 
@@ -647,14 +647,14 @@ def test_a_refused_removal_does_not_come_back_with_a_later_write(site):
         site.run("write-behind create stays -n stays --table stays")
         with pytest.raises(HoldfastError, match="FOREIGN KEY"):
             client.changes.wait("k", client.remove("k").revision)
-        site.run("job pause stays --wait 30s")
+        site.run("job pause stays/stays --wait 30s")
         site.sql("DELETE FROM needs")
         client.put("k", "new")
-        site.run("job resume stays")
+        site.run("job resume stays/stays")
         with pytest.raises(HoldfastError, match="earlier removal"):
             client.changes.wait("k")
         assert site.sql("SELECT * FROM stays") == [("k", "old", 1)]
-        assert site.run("write-behind retry stays") == {"stored": 1, "refused": 0}
+        assert site.run("write-behind retry stays/stays") == {"stored": 1, "refused": 0}
     assert site.sql("SELECT * FROM stays") == [("k", "new", None)]
 
 

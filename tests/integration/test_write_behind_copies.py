@@ -59,16 +59,16 @@ def test_the_table_of_a_job_in_another_cluster_is_taken_only_on_request(regions)
     eu.create("owned")
     eu.write("owned", a="real")
     us.write("owned", waits=False, a="test")
-    eu("job pause owned --wait 30s")
+    eu("job pause owned/owned --wait 30s")
     assert "job owned/owned of cluster test" in us.create("owned", "--copy", fails=True)
     assert "write-behind" not in us("consumer list -n owned")
-    eu("job resume owned")
+    eu("job resume owned/owned")
     eu.write("owned", b="real")
 
     assert "a: it differs" in us.create("owned", "--copy --take-over", fails=True)
     us("write-behind resolve owned -n owned --unclear database")
     assert (us.rows("owned"), us.keys("owned")) == ({"a": "real", "b": "real"}, {})
-    assert "--take-over" in eu("write-behind resolve owned --trust cache", fails=True)
+    assert "--take-over" in eu("write-behind resolve owned/owned --trust cache", fails=True)
 
 
 def test_after_a_promotion_the_newer_side_wins_and_writes_that_saw_older_keys_are_listed(regions):
@@ -87,9 +87,9 @@ def test_after_a_promotion_the_newer_side_wins_and_writes_that_saw_older_keys_ar
     assert "2 keys (count, later)" in us.create("shop", "--copy --take-over", fails=True)
     us.sql("UPDATE shop SET value = 'sent' WHERE key = 'later'")
     us.write("shop", waits=False, paid="open and packed")
-    assert "1 key (paid)" in us("write-behind resolve shop --unclear database", fails=True)
+    assert "1 key (paid)" in us("write-behind resolve shop/shop --unclear database", fails=True)
     us.write("shop", waits=False, paid="paid")
-    us("write-behind resolve shop --unclear database")
+    us("write-behind resolve shop/shop --unclear database")
     assert us.rows("shop") == {"paid": "paid", "kept": "open", "later": "sent", "count": "500"}
     assert us.keys("shop") == {"paid": "paid", "kept": "open", "later": "sent"}
 
@@ -144,12 +144,12 @@ def test_a_copy_beside_its_paused_source_does_not_take_the_table_and_knows_of_a_
     us("mirror promote apart --force")
     us.write("apart", waits=False, a=None, b=None, c=None, d=None)
     us.write("apart", waits=False, b="v2", c="v1")
-    eu("job pause apart --wait 30s")
+    eu("job pause apart/apart --wait 30s")
     assert "which may still exist" in us.create("apart", fails=True)
     assert "c: if it was removed" in us.create("apart", "--take-over", fails=True)
     us.write("apart", waits=False, a=None, b=None, c=None, d="v2")
     us.write("apart", waits=False, b="v2", c="v1")
-    assert "1 key (d)" in us("write-behind resolve apart", fails=True)
+    assert "1 key (d)" in us("write-behind resolve apart/apart", fails=True)
 
 
 @pytest.mark.parametrize("winner", ["cache", "database"])
@@ -160,7 +160,7 @@ def test_without_notes_a_key_that_is_like_its_row_may_have_been_removed(regions,
     eu.sql(f"CREATE TABLE {name} (key TEXT PRIMARY KEY, value TEXT, is_admin INT DEFAULT 0)")
     eu.create(name)
     eu.write(name, kept="v1", renewed="v1")
-    eu(f"job delete {name} --confirm {name}")
+    eu(f"job delete {name}/{name} --confirm {name}")
     eu.sql(f"UPDATE {name} SET is_admin = 1")
     eu.sql(f"UPDATE holdfast_positions SET writer = 'old' WHERE table_name = '{name}'")
     eu.write(name, waits=False, renewed=None)
@@ -171,8 +171,8 @@ def test_without_notes_a_key_that_is_like_its_row_may_have_been_removed(regions,
     assert "remove the key and write it again" in said
     eu.write(name, waits=False, renewed=None)
     eu.write(name, waits=False, renewed="v1")
-    assert "1 key (kept)" in eu(f"write-behind resolve {name}", fails=True)
-    eu(f"write-behind resolve {name} --unclear {winner}")
+    assert "1 key (kept)" in eu(f"write-behind resolve {name}/{name}", fails=True)
+    eu(f"write-behind resolve {name}/{name} --unclear {winner}")
     assert eu.sql(f"SELECT * FROM {name} ORDER BY key") == [("kept", "v1", 1), ("renewed", "v1", 0)]
     assert eu.keys(name) == {"kept": "v1", "renewed": "v1"}
 
@@ -187,9 +187,9 @@ def test_a_planned_promotion_leaves_no_key_unclear(regions):
     eu.write("level", waits=False, discarded="bad")
     eu.write("level", evicted="v1", kept="v1")
     eventually(lambda: "CHECK" in eu("write-behind refused level"), "the write is refused")
-    eu("write-behind discard level --all")
+    eu("write-behind discard level/level --all")
     us("mirror create level --from eu")
-    eu("job pause level --wait 30s")
+    eu("job pause level/level --wait 30s")
     eu("del evicted -n level")
     us("mirror promote level --planned")
     us.create("level")
@@ -208,7 +208,7 @@ def test_a_restored_database_gets_the_later_writes(regions):
         file, "SELECT writer, position FROM holdfast_positions WHERE table_name = 'older'"
     )
     eu.write("older", changed="v2", removed=None)
-    eu("job pause older --wait 30s")
+    eu("job pause older/older --wait 30s")
     sql(file, "REPLACE INTO older VALUES ('edited', 'by hand'), ('changed', 'v1'), ('removed', 'v1')")
     sql(
         file,
@@ -216,9 +216,9 @@ def test_a_restored_database_gets_the_later_writes(regions):
         " WHERE table_name = 'older'",
     )
 
-    assert "removed: it has a row" in eu("write-behind resolve older", fails=True)
+    assert "removed: it has a row" in eu("write-behind resolve older/older", fails=True)
     eu.write("older", waits=False, removed=None)
-    eu("write-behind resolve older")
+    eu("write-behind resolve older/older")
     assert eu.rows("older") == {"edited": "by hand", "changed": "v2"}
 
 
@@ -258,7 +258,7 @@ def test_after_a_restore_each_table_keeps_what_is_newer(tmp_path, url):
             old(f"namespace create {name} --hashed --shards 2")
             old.create(name)
             old.write(name, changed="v1", other="v1", later="v1")
-        old("job pause behind --wait 30s")
+        old("job pause behind/behind --wait 30s")
         old.write("behind", waits=False, changed="v2", added="v2")
         old(f"backup create {tmp_path}/backups")
         old.write("ahead", changed="v2", other=None, later="v2")
@@ -270,10 +270,10 @@ def test_after_a_restore_each_table_keeps_what_is_newer(tmp_path, url):
         for name in books.TABLES:
             new.write(name, waits=False, later="v3")
         for _ in range(2):
-            assert "which may still exist" in new("write-behind resolve behind", fails=True)
-        new("write-behind resolve behind --take-over")
-        assert "1 key (later)" in new("write-behind resolve ahead --take-over", fails=True)
-        new("write-behind resolve ahead --unclear cache")
+            assert "which may still exist" in new("write-behind resolve behind/behind", fails=True)
+        new("write-behind resolve behind/behind --take-over")
+        assert "1 key (later)" in new("write-behind resolve ahead/ahead --take-over", fails=True)
+        new("write-behind resolve ahead/ahead --unclear cache")
         assert (new.rows("ahead"), new.keys("ahead")) == ({"changed": "v2", "later": "v3"}, {"later": "v3"})
         assert new.rows("behind") == {"changed": "v2", "other": "v1", "added": "v2", "later": "v3"}
 
@@ -290,13 +290,13 @@ def test_after_a_recovery_an_old_queue_does_not_cover_newer_rows(tmp_path, url):
         cluster.nodes[3].kill()  # so that the first has every write
         here.create("t")
         here.write("t", removed="v1", kept="v1", later="v1")
-        here("job pause t --wait 30s")
+        here("job pause t/t --wait 30s")
         here.write("t", waits=False, queued="v1")
         for each in cluster.nodes.values():
             each.kill()
         shutil.copytree(data, tmp_path / "disk")
         cluster.start()
-        here("job resume t")
+        here("job resume t/t")
         here.write("t", queued="v2", removed=None)
         here.stop_worker()
         for each in cluster.nodes.values():
@@ -314,7 +314,7 @@ def test_after_a_recovery_an_old_queue_does_not_cover_newer_rows(tmp_path, url):
         here.start_worker(here)
         assert here.keys("t") == dict.fromkeys(("removed", "kept", "later", "queued"), "v1")
         here.write("t", waits=False, later="v3")
-        assert "1 key (later)" in here("write-behind resolve t", fails=True)
-        here("write-behind resolve t --unclear cache")
+        assert "1 key (later)" in here("write-behind resolve t/t", fails=True)
+        here("write-behind resolve t/t --unclear cache")
         assert here.rows("t") == {"queued": "v2", "kept": "v1", "later": "v3"}
         assert here.keys("t") == {"kept": "v1", "later": "v3"}

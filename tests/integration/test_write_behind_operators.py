@@ -104,7 +104,7 @@ def restored(tmp_path_factory):
             old.create(name)
             old.write(name, changed="v1", other="v1", kept="v1")
             if name.endswith("behind"):
-                old(f"job pause {name}")
+                old(f"job pause {name}/{name}")
                 old.write(name, waits=False, changed="v2", added="v2")
         old(f"backup create {home}/backups")
         for name in names:
@@ -122,10 +122,10 @@ def restored(tmp_path_factory):
 def test_a_comparison_that_is_interrupted_and_repeated_ends_as_one_that_is_not(restored, step, who, side):
     """At each of its steps, whoever repeats it."""
     name = f"{step}_{who}_{side}"
-    assert "interrupted" in restored(f"write-behind resolve {name} --take-over", fails=True)
+    assert "interrupted" in restored(f"write-behind resolve {name}/{name} --take-over", fails=True)
     if (step, who, side) == ("end", "operator", "ahead"):  # the notes that have dated these rows are gone
-        assert "2 keys (added, changed)" in restored(f"write-behind resolve {name}", fails=True)
-        restored(f"write-behind resolve {name} --unclear database")
+        assert "2 keys (added, changed)" in restored(f"write-behind resolve {name}/{name}", fails=True)
+        restored(f"write-behind resolve {name}/{name} --unclear database")
     else:
         restored(f"{REPETITIONS[who]} {name}")
     eventually(lambda: "storing in" in restored(f"job show {name}"), "the copy has ended")
@@ -151,8 +151,8 @@ def test_a_repeated_resolve_knows_that_the_queue_of_the_interrupted_one_is_new(r
 
     with monkeypatch.context() as patch:
         patch.setattr(Jobs, "change", interrupt)
-        assert "interrupted" in restored(f"write-behind resolve {name} --take-over", fails=True)
-    assert "changed: it differs" in restored(f"write-behind resolve {name} --take-over", fails=True)
+        assert "interrupted" in restored(f"write-behind resolve {name}/{name} --take-over", fails=True)
+    assert "changed: it differs" in restored(f"write-behind resolve {name}/{name} --take-over", fails=True)
     assert restored.keys(name)["changed"] == "v3"
 
 
@@ -174,7 +174,7 @@ def test_a_side_that_is_trusted_after_a_restore_decides_for_all_keys(restored, s
     """It needs no --take-over."""
     name = f"trust_{side}_ahead"
     restored.write(name, waits=False, **QUEUED)
-    restored(f"write-behind resolve {name} --trust {side} --confirm {name}")
+    restored(f"write-behind resolve {name}/{name} --trust {side} --confirm {name}")
     restored.write(name, last="v4")
     assert (restored.rows(name), restored.keys(name)) == (rows | {"last": "v4"}, keys | {"last": "v4"})
 
@@ -194,12 +194,12 @@ def test_a_try_that_is_under_way_does_not_store_a_discarded_write(restored):
     refuse(restored, "race", "raced")
     with restored.client("race") as client:
         client.changes.confirm(client.changes.take("write-behind.race", refused=True), {b"raced": RETRIED})
-        restored("job pause race --wait 30s")
-        restored("job resume race")
+        restored("job pause race/race --wait 30s")
+        restored("job resume race/race")
         eventually((restored.home / "trying").exists, "the job has taken the write again")
         client.changes.confirm(client.changes.take("write-behind.race", refused=True), {b"raced": "no"})
     restored.sql("INSERT INTO race_parents VALUES ('later')")
-    assert "discarded 1 write" in restored("write-behind discard race raced")
+    assert "discarded 1 write" in restored("write-behind discard race/race raced")
     restored.write("race", next="later")
     assert restored.rows("race") == {"next": "later"}
 

@@ -292,6 +292,7 @@ class Device:
     """The store of one document, whose updates reach the table `t`."""
 
     now_ms, age_ms, elapsed_ms, found_tombstone = 1000, 0, 0, False
+    namespace = "fleet"
     home, rules = Home(1, is_stored=True), DeviceRules(is_adopted=True)
 
     def __init__(self, database: Database) -> None:

@@ -33,14 +33,14 @@ def test_the_removals_of_a_tree_are_stored_in_their_real_order(tmp_path: Path) -
             cluster.connect(cluster.user("program", "write -n tree"), namespace="tree") as client,
         ):
             cluster.run("write-behind create tree -n tree --table tree")
-            cluster.run("job pause tree --wait 30s")
+            cluster.run("job pause tree/tree --wait 30s")
             client.remove("a")
             renewed = client.put("a", "root").revision
             later = client.put("later", "a").revision
             earlier = client.put("earlier", "b").revision
             client.remove("b")
             protected = client.put("b", "root").revision
-            cluster.run("job resume tree")
+            cluster.run("job resume tree/tree")
 
             for key, revision in (("a", renewed), ("later", later), ("earlier", earlier)):
                 client.changes.wait(key, revision)

@@ -59,7 +59,7 @@ class Keys:
     searches_at_shards = found_tombstone = is_hashed = False
     elapsed_ms = age_ms = 0
     is_full = False
-    home, rules = Home(0), NO_RULES
+    namespace, home, rules = "fleet", Home(0), NO_RULES
 
     def __init__(self, written=None, store=None, delay=None, feed=None):
         self.written, self.store, self.delay, self.feed = written, store or FakeStore(), delay, feed

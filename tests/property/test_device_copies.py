@@ -20,7 +20,7 @@ class Place:
     """A namespace of one shard, as `methods.Store`. Each counts revisions from 1."""
 
     now_ms, age_ms, elapsed_ms, found_tombstone = 1000, 0, 0, False
-    rules = NO_RULES
+    namespace, rules = "fleet", NO_RULES
 
     def __init__(self, name="fleet", drawn=0, incarnation=1):
         self.home = home_of(name, drawn, incarnation)

@@ -23,11 +23,15 @@ HTTP_PATHS: Final = ("/metrics", "/healthz", "/readyz")
 
 
 class Step(NamedTuple):
-    """A command line, its stdin, and a label if another step has the same words."""
+    """A command line, its stdin, and a label if another step has the same words.
+
+    added: Words that the line needs since the release, as an upgrade step says.
+    """
 
     line: str
     stdin: str = ""
     case: str = ""
+    added: str = ""
 
 
 def run_all(
@@ -53,7 +57,7 @@ def invoke(step: Step, endpoints: str, places: Mapping[str, str] = MappingProxyT
 
     options = Options()
     options.given["timeout_s"] = TIMEOUT_S
-    words = [*shlex.split(step.line.format(**places)), "-o", "json"]
+    words = [*shlex.split(step.line.format(**places)), *shlex.split(step.added), "-o", "json"]
     return CliRunner().invoke(
         root, words, input=step.stdin, env={"HOLDFAST_ENDPOINTS": endpoints}, obj=options
     )

@@ -76,8 +76,15 @@ class Tracker:
             raise RequestError(f"name the job you mean: {', '.join(entry.job.path for entry in matches)}")
         if not matches:
             names = ", ".join(entry.job.path for entry in known[:8]) or "none"
-            raise ProcedureError(f"there is no {kind + ' ' if kind else ''}job {name!r}; there are: {names}")
+            hint = await self.elsewhere(short, kind) or f"; there are: {names}"
+            raise ProcedureError(f"there is no {kind + ' ' if kind else ''}job {name!r}{hint}")
         return matches[0]
+
+    async def elsewhere(self, name: str, kind: str) -> str:
+        """Returns the end of an error that lists the visible jobs of this name, or "" if there are none."""
+        jobs = [entry.job for entry in await self.jobs.entries() if kind in {"", entry.job.kind}]
+        paths = " or ".join(job.path for job in jobs if job.name == name)
+        return f"; if you mean {paths}, name it so" if paths else ""
 
     async def predecessor(self, job: Job, *, replace: bool) -> Job | None:
         """Returns the job that this one replaces, or None if the name is free.

@@ -165,7 +165,7 @@ class Change:
                 removed.append(f"role {role.name} ({', '.join(map(_right_text, rights))})")
         if NAMESPACE + name in self._table.rows:
             self.rows[NAMESPACE + name] = b""
-            removed.append("the settings of `holdfast auth namespace`")
+            removed.append(f"the settings of `holdfast auth namespace {name}`")
         return removed
 
     def _check_namespace(self, name: str) -> None:

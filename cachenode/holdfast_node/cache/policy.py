@@ -150,7 +150,7 @@ class Mirror(NamedTuple):
         if self.role == Role.PROMOTING:
             return (
                 f"the namespace is a mirror of {self.peer}, and is being promoted. If that was interrupted,"
-                " run `holdfast mirror promote` again"
+                " run `holdfast mirror promote NAMESPACE` again"
             )
         if self.role == Role.LEASED:
             return (
@@ -222,7 +222,7 @@ class Policy(NamedTuple):
         return (
             f"the namespace holds {used} {name} and its limit is {self.limit[unit]} {name}, so the write does"
             " not fit. Try again when keys were deleted or have expired, or raise the limit with"
-            f" `holdfast namespace set --max-{name}`"
+            f" `holdfast namespace set NAMESPACE --max-{name}`"
         )
 
     def validation_error(self) -> str:

@@ -121,7 +121,7 @@ class JobGuards:
         if request.name == JOBS_NAMESPACE:
             _check_change(request)
         response = await proceed(request, call)
-        if not call.is_forwarded and (warning := job_warning(request.drop_consumer)):
+        if not call.is_forwarded and (warning := job_warning(request.drop_consumer, request.name)):
             response.explanation += f". Warning: {warning}"
         return response
 

@@ -26,12 +26,13 @@ class Claims:
         for mark in document.record.marks:
             path = self._change.shared_path(marks.paths_of(mark))
             if path and self._has_claim(document, mark):
-                raise overlap_error(mark.name, path, document.device)
+                raise overlap_error(self._around.namespace, mark.name, path, document.device)
 
     def check_older_groups(self, document: Document, paths: Sequence[Path]) -> None:
         """Raises INVALID if an older group is about to give one of these fields."""
         if older := self._older_group(document, paths):
-            raise overlap_error(older.name, older.shared_path(paths) or (), document.device)
+            path = older.shared_path(paths) or ()
+            raise overlap_error(self._around.namespace, older.name, path, document.device)
 
     def unclaimed(self, document: Document, paths: list[Path]) -> list[Path]:
         """Leaves out the defaults that another group has, covered or not, or is about to give."""
@@ -54,9 +55,9 @@ class Claims:
         return next((each for each in older if each.shared_path(paths)), None)
 
 
-def overlap_error(other: str, path: Path, device: str) -> HoldfastError:
+def overlap_error(namespace: str, other: str, path: Path, device: str) -> HoldfastError:
     return invalid(
         "overlap",
         f"rollout {other} has not ended, and also sets {patches.where(path)} of device {device!r}:"
-        f" wait for it, or run `holdfast rollout abort {other}`",
+        f" wait for it, or run `holdfast rollout abort {other} -n {namespace}`",
     )

@@ -35,7 +35,7 @@ async def forecast(
     plan = record.plan
     for rival in rivals:
         if plan.standing and rival.plan.standing and _contains_or_is_within(plan, rival.plan):
-            advice = f"to replace it, run `holdfast rollout abort {rival.name}` first"
+            advice = f"to replace it, run `holdfast rollout abort {rival.name} -n {around.namespace}` first"
             raise invalid(
                 "overlap",
                 f"standing rollout {rival.name} already sets one of these fields for this group: {advice}",
@@ -49,7 +49,7 @@ async def forecast(
         async with aclosing(selector.read(places, lambda: SCAN_KEYS)) as steps:
             async for documents, _ in steps:
                 for document in documents:
-                    await _count(selector, rivals, document)
+                    await _count(around.namespace, selector, rivals, document)
 
     try:
         await visit_all(selector.ranges(), examine)
@@ -60,16 +60,18 @@ async def forecast(
         more = f", nor {len(missing) - NAMED_MAX} more of the list" * (len(missing) > NAMED_MAX)
         raise invalid("devices", f"there is no device {', '.join(map(repr, missing[:NAMED_MAX]))}{more}")
     if not counts and not plan.standing:
-        advice = "check the namespace, and try the selection with `holdfast device list`"
+        advice = (
+            f"check the namespace, and try the selection with `holdfast device list -n {around.namespace}`"
+        )
         raise invalid("selection", f"matches no device: {advice}")
     return counts, selector.survey.tally.ranks
 
 
-async def _count(selector: Selector, rivals: list[Change], document: Document) -> None:
+async def _count(namespace: str, selector: Selector, rivals: list[Change], document: Document) -> None:
     for rival in rivals:
         if rival.selects(document):
             path = selector.survey.fleet.change.shared_path(rival.values)
-            raise overlap_error(rival.name, path or (), document.device)
+            raise overlap_error(namespace, rival.name, path or (), document.device)
     try:
         await selector.count(document)
     except InvalidError as exc:

@@ -70,7 +70,7 @@ class Methods:
 
     async def start(self, request: pb.RolloutsStartRequest) -> pb.RolloutsStartResponse:
         _check_start(request)
-        _check_is_standing(request.plan, self._store.rules)
+        _check_is_standing(request.plan, self._store.rules, self._store.namespace)
         records, record = self._records, new_record(request, self._store.now_ms, self._home())
         around, is_examined, cleared = await self._around(record), False, set[str]()
         change = around.change_of(record)
@@ -177,7 +177,7 @@ class Methods:
         """Reads a rollout for the writer of one of its devices. This is an `Allow`."""
         record = await self._with_step(request)
         if record.saved["action"] in GIVING:  # it may have begun just as the table was claimed
-            _check_is_standing(record.plan, inputs.rules)
+            _check_is_standing(record.plan, inputs.rules, self._store.namespace)
         fleet = fleet_of(record, LookedUp(inputs, self._records, record, rules))
         return Allowed(fleet, Action(record.saved["action"]), checked_ms)
 
@@ -197,10 +197,11 @@ def _check_start(request: pb.RolloutsStartRequest) -> None:
     plans.complete(request.plan)
 
 
-def _check_is_standing(plan: pb.RolloutPlan, rules: DeviceRules) -> None:
+def _check_is_standing(plan: pb.RolloutPlan, rules: DeviceRules, namespace: str) -> None:
     """In a namespace that follows a table, only the defaults of groups can be rolled out."""
     if rules.table is not None and not plan.standing:
-        raise rules.table.refusal("the settings of its devices, except for the defaults of standing rollouts")
+        owned = "the settings of its devices, except for the defaults of standing rollouts"
+        raise rules.table.refusal(owned, namespace)
 
 
 def _wanted(record: Record, action: int) -> tuple[str, bool]:

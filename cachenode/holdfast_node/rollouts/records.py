@@ -293,7 +293,7 @@ class Records:
 
     async def get(self, name: str) -> Record:
         if (record := await self.find(name)) is None:
-            advice = "`holdfast rollout status` lists them"
+            advice = f"`holdfast rollout status -n {self._namespace}` lists them"
             raise invalid("name", f"namespace {self._namespace} has no rollout {name!r}: {advice}")
         return record
 

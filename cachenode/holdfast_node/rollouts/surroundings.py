@@ -36,6 +36,7 @@ Leaving = list[tuple[Mark, Change | None]]
 class Surroundings(Protocol):
     """Methods raise Lacking if the answer is not at hand."""
 
+    namespace: str
     has_schema: bool
 
     def before_schema(self) -> None:
@@ -67,6 +68,7 @@ class LookedUp:
         """`rules` is the namespace's schema."""
         self.inputs, self._records, self._own, self._rules = inputs, records, own, rules
         self.has_schema, self.ended = bool(rules), set[int]()
+        self.namespace = own.job.namespace
         self.run: int | None = None
         self._older_rivals: dict[int, list[Change]] = {}
 
@@ -142,6 +144,8 @@ class LookedUp:
 
 class Told:
     """The surroundings at a shard."""
+
+    namespace = "NAMESPACE"  # a search is not told it
 
     def __init__(self, search: RolloutSearch) -> None:
         self._search, self._ended, self.has_schema = search, set(search.ended), search.has_schema

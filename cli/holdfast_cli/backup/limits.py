@@ -58,6 +58,6 @@ def _check_fit(name: str, kept: Namespace, records: Iterable[pb.Records]) -> Non
         raise error(
             Reason.CONDITION_FAILED,
             f"the backup has {keys} keys of {size_text(size_bytes)} for namespace {name}, which has"
-            f" {', '.join(limit_texts(kept))}: raise the limit with `holdfast namespace set`, or delete the"
-            " namespace first",
+            f" {', '.join(limit_texts(kept))}: raise the limit with `holdfast namespace set {name}`, or"
+            " delete the namespace first",
         )

@@ -108,8 +108,8 @@ def create(
         raise click.UsageError("--start-over would lose changes without --copy, or with --stores")
     if _is_of_job(name):
         note(
-            f"{name} has the kind of name that jobs use for their consumers, so `holdfast consumer read`"
-            " will not confirm its changes"
+            f"{name} has the kind of name that jobs use for their consumers, so `consumer read` will not"
+            " confirm its changes"
         )
     raw = parse_bytes(prefix)
     created = call_cluster(
@@ -216,7 +216,7 @@ def drop(options: Options, name: str, discard: bool, namespace: str) -> None:
     from holdfast._shared.jobs.kinds import job_warning  # help pages do not load the SDK
 
     existed = call_cluster(options, namespace, None, work, writes=True)
-    if existed and (warning := job_warning(name)):
+    if existed and (warning := job_warning(name, namespace)):
         note(f"warning: {warning}")
     print_line(options, {"name": name, "dropped": existed}, f"dropped consumer {name}" if existed else "")
 

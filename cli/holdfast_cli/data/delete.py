@@ -95,7 +95,7 @@ def delete(
         _delete_keys(options, call, namespace, bounds, confirm, paged=paged, dry_run=dry_run)
         return
     if namespace == JOBS_NAMESPACE:
-        note("warning: this skips the checks of `holdfast job delete`, and leaves a job's queue behind")
+        note("warning: this skips the checks of `job delete`, and leaves a job's queue behind")
     if dry_run:
         trial = partial(dry_runs.try_delete, key=_key_of(key), if_revision=if_revision)
         _print_dry_run(options, call(partial(trial, remove=remove, wait=wait)))

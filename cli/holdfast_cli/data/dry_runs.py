@@ -74,7 +74,8 @@ async def try_range(client: Client, bounds: dict[str, Any], *, paged: bool) -> i
         found = [item.key for item in page.items]
         outer = {min(outer), max([*outer, *found])}
         if name == JOBS_NAMESPACE and any(key.startswith(DEFINITIONS.encode()) for key in found):
-            raise error(Reason.CONDITION_FAILED, "the range has a job: use `holdfast job delete`")
+            advice = "use `holdfast job delete NAMESPACE/NAME`"
+            raise error(Reason.CONDITION_FAILED, f"the range has a job: {advice}")
     await try_each(client, map(Step.delete, sorted(outer)))
     shards = map_of(client)
     places = shards.units_of(name).places_of(keys) or KeyRange(b"", b"")

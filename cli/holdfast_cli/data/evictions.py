@@ -48,9 +48,10 @@ def evicted_between(before: Counters | None, after: Counters | None) -> int | No
     return sum(most.values())
 
 
-def text_of(evicted: int) -> str:
+def text_of(evicted: int, namespace: str) -> str:
     """Returns the warning that tells the user about evictions."""
     return (
         f"the cluster evicted {count_text(evicted, 'key')} during this command, because the namespace is"
-        " full: see holdfast namespace list, and holdfast namespace set --max-bytes, --max-keys or --budget"
+        f" full: see holdfast namespace list, and holdfast namespace set {namespace} --max-bytes, --max-keys"
+        " or --budget"
     )

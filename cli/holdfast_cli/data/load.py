@@ -224,7 +224,7 @@ def _summarize(options: Options, rows: Loader, took: float, left_out: Counter[st
     for cause, count in left_out.most_common():
         note(f"  {count}: {cause}")
     if rows.evicted:
-        note(evictions.text_of(rows.evicted))
+        note(evictions.text_of(rows.evicted, rows.namespace))
 
 
 def _note_repeats(repeats: Repeats, file: OpenFile) -> None:

@@ -42,6 +42,7 @@ class Loader:
 
     def __init__(self, pipeline: Pipeline, progress: LoadProgress, problems: RowReporter) -> None:
         self.counts: Counter[str] = Counter()
+        self.namespace = ""
         self.repeats = Repeats()
         self.evicted: int | None = None
         self._pipeline, self._progress = pipeline, progress
@@ -57,6 +58,7 @@ class Loader:
         stopped: Exception | None = None
         try:
             with patient(client, options):
+                self.namespace = client.namespace
                 await self._pipeline.bind(client)
                 await self._pipeline.run(pages, partial(self._write, client), self._show)
         except (LoadStoppedError, FileError, TextFileError) as error:

@@ -65,7 +65,7 @@ def _assigned(words: tuple[str, ...], section: str) -> patches.Json:
             )
         if text == "null" and len(path_of(path)) > 1:  # this patch would create the parent objects
             raise click.UsageError(
-                f"{path!r}: delete an inner field with `holdfast device unset` (in a rollout: --unset),"
+                f"{path!r}: delete an inner field with `device unset` (in a rollout: --unset),"
                 " or give the patch as JSON"
             )
         if re.match(r'=|([^,{\["]*,|[\w.-]*[;& ]) ?[\w/.-]+=', text):
@@ -79,7 +79,7 @@ def _unwrapped(file: Path, document: patches.Json, section: str) -> patches.Json
     if document.keys() >= {"device", "desired", "reported", "delta", "revisions"}:
         inner = document[section]
         if document.get("labels") and section == "desired":
-            note(f"the labels in {file} are not copied: set them with `holdfast device set --label`")
+            note(f"the labels in {file} are not copied: set them with `device set --label`")
     elif document.keys() == {"patch", "point", "full"}:
         inner = document["patch"]
     else:
@@ -157,7 +157,7 @@ def _document(text: str, section: str) -> patches.Json:
 def _other_format(text: str) -> str:
     """Returns advice for text that looks like a format other than a single JSON value."""
     if re.match(r"\s*\{.*\}\s*\n\{", text):
-        return ". Give one object; `holdfast device import` reads one device per line"
+        return ". Give one object; `device import` reads one device per line"
     if re.match(r"\s*[\w\[<]", text):
         return '. Give a JSON object such as {"mode": "eco"}, not YAML, TOML, XML, CSV or NAME=VALUE'
     return ""

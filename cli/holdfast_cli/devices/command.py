@@ -127,7 +127,7 @@ def _existing(value: T | None, device: str, namespace: str) -> T:
     if not value:
         message = f"namespace {namespace} has no device {device!r}"
         if syntax_hints.is_like_several(device):
-            message += "; a name is not a pattern or list: `holdfast device list --prefix` finds devices"
+            message += "; a name is not a pattern or list: `device list --prefix` finds devices"
         raise CommandError(message)
     return value
 

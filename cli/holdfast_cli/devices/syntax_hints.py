@@ -45,7 +45,7 @@ _MARKS = (
 """Sets of fields that occur together only at the top level of an Azure or Ditto document."""
 _BOOKKEEPING = ("$metadata", "$version")
 _PARTS = {
-    **dict.fromkeys(("labels", "tags", "attributes"), "labels are set with `holdfast device set --label`"),
+    **dict.fromkeys(("labels", "tags", "attributes"), "labels are set with `device set --label`"),
     **dict.fromkeys(
         ("desired", "reported", "state", "properties", "features", "modulesContent"),
         "if it is a part of a whole document, give only its settings",
@@ -142,7 +142,7 @@ def checked_for_fleet(patch: patches.Json, *, is_typed: bool) -> patches.Json:
         if path[0] == "labels" and len(path) > 1:
             raise click.UsageError(
                 f"{quoted(path)} would be a setting, as a rollout changes no labels. Select devices with"
-                f" --label NAME=VALUE, and set labels with `holdfast device set --label`. {_LITERAL}"
+                f" --label NAME=VALUE, and set labels with `device set --label`. {_LITERAL}"
             )
         is_item = value is None and any(name.isdecimal() for name in path[1:])
         if is_item or any(map(_OTHER_SYNTAX.search, path)):
@@ -228,7 +228,7 @@ def _refuse_document(new: patches.Json) -> None:
     if wrapper or has_features or is_shadow or any(new.keys() >= marks for marks in _MARKS):
         part = f"the content of {quoted(wrapper)}" if wrapper else "the settings"
         raise click.UsageError(
-            f"this seems to be a whole document: give only {part}, or use `holdfast device import`. If these"
+            f"this seems to be a whole document: give only {part}, or use `device import`. If these"
             " are the names of fields, add --literal"
         )
 
@@ -243,7 +243,7 @@ async def check_new_device(devices: Devices, name: str) -> None:
     if (other := await _meant_device(devices, name)) is not None:
         raise click.UsageError(
             f"there is no device {name!r}, and a name is not a pattern or list: name one device, such as"
-            f" {shlex.quote(patches.printable(other))}, or change many with `holdfast rollout start`."
+            f" {shlex.quote(patches.printable(other))}, or change many with `rollout start`."
             f" {_LITERAL}"
         )
     if is_like_several(name):

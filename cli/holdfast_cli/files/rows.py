@@ -97,7 +97,7 @@ def bytes_of(text: str, field: str, base64_text: Base64Text = "text") -> bytes:
             return decode_base64(text[len(BASE64) :], field)
         raise RowError(
             f"{field}: text that begins with base64: may mean bytes",
-            f"put what follows the colon into a column {field}_b64, or copy with holdfast scan -o json",
+            f"put what follows the colon into a column {field}_b64, or copy with `scan -o json`",
         )
     try:
         return text.encode()

@@ -221,7 +221,7 @@ def _refuse_quotes(row: list[str]) -> None:
     if any(cell.startswith('"') for cell in row):
         raise RowError(
             "a quote may belong to the text here, or enclose it",
-            "copy with holdfast scan -o json, or put column names above the table: key, tab, value",
+            "copy with `scan -o json`, or put column names above the table: key, tab, value",
         )
 
 

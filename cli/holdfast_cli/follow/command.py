@@ -9,7 +9,13 @@ from click.core import ParameterSource
 
 from holdfast_cli.commands import Options, cluster_options, command_group, namespace_option, run, subcommand
 from holdfast_cli.follow import managing, settings
-from holdfast_cli.jobs.options import destination_option, job_options, job_path
+from holdfast_cli.jobs.options import (
+    changing_job_options,
+    destination_option,
+    job_options,
+    job_path,
+    path_to_change,
+)
 from holdfast_cli.parameters import SECONDS
 
 EXAMPLES = """
@@ -34,10 +40,10 @@ $ holdfast follow create users --table shop.users --prefix user/ --install
 """
 COMPARE_EXAMPLES = """
 # Find and repair differences now
-$ holdfast follow compare lamps
+$ holdfast follow compare fleet/lamps
 
 # After a restore of the cluster, let its job read the table's notes
-$ holdfast follow compare lamps --take-over
+$ holdfast follow compare fleet/lamps --take-over
 """
 
 _install_option = click.option(
@@ -56,9 +62,9 @@ def register(root: click.Group) -> None:
     subcommand(group, "status", "# See how current the devices are\n$ holdfast follow status lamps")(status)
     subcommand(group, "wait", "# End a migration with this\n$ holdfast follow wait lamps --wait 10m")(wait)
     subcommand(group, "compare", COMPARE_EXAMPLES)(compare)
-    subcommand(group, "delete", "# Also remove the trigger\n$ holdfast follow delete lamps --uninstall")(
-        delete
-    )
+    subcommand(
+        group, "delete", "# Also remove the trigger\n$ holdfast follow delete fleet/lamps --uninstall"
+    )(delete)
 
 
 @click.argument("name")
@@ -151,24 +157,24 @@ def wait(options: Options, name: str, wait_s: float, namespace: str | None) -> N
     help="The job's name, to delete the settings or keys that it has reported and kept.",
 )
 @_no_wait_option
-@job_options
+@changing_job_options
 def compare(options: Options, name: str, namespace: str | None, **asked: Any) -> None:
     """Compares all devices with their rows, and repairs and counts the differences.
 
     It also resumes a job that is paused or stopped. For cached keys, it deletes the copies at its prefix.
     """
-    path = job_path(namespace, name)
+    path = path_to_change(options, namespace, name)
     continues = f"the comparison continues: see `holdfast follow status {path}`"
     run(managing.compare(options, path, **asked), continues=continues)
 
 
 @click.argument("name")
 @click.option("--uninstall", is_flag=True, help="Let the worker remove the trigger and its tables.")
-@job_options
+@changing_job_options
 def delete(options: Options, name: str, uninstall: bool, namespace: str | None) -> None:
     """Stops following a table. The devices keep their settings, and accept other writes again.
 
     Without --uninstall, it prints the SQL that removes the trigger. Until you run that, the trigger keeps
     noting changes, which fills the database.
     """
-    run(managing.delete(options, job_path(namespace, name), uninstall=uninstall), writes=True)
+    run(managing.delete(options, path_to_change(options, namespace, name), uninstall=uninstall), writes=True)

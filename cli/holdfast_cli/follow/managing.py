@@ -195,18 +195,16 @@ async def delete(options: Options, name: str, *, uninstall: bool) -> None:
     """A restored namespace can have an owner without a job, so the job need not exist."""
     async with tracking.open_tracker(options) as tracker:
         namespace, _, short = name.rpartition("/")
-        entry, sql = await tracker.jobs.get(namespace, short) if namespace else None, ""
-        if entry or uninstall or not namespace:
+        entry, sql = await tracker.jobs.get(namespace, short), ""
+        if entry or uninstall:
             entry = await tracker.find(name, kind=KIND)
-            namespace, sql = (
-                entry.job.namespace,
-                str((await tracker.jobs.state(entry.job)).get("removal_sql", "")),
-            )
+            sql = str((await tracker.jobs.state(entry.job)).get("removal_sql", ""))
         options.announce_cluster()
         if entry and uninstall and entry.phase != "done":
             await setup.uninstall(tracker, entry.job)
         if not await setup.delete(tracker, namespace, short):
-            raise CommandError(f"namespace {namespace} has no job {short} that follows a table")
+            hint = await tracker.elsewhere(short, KIND)
+            raise CommandError(f"namespace {namespace} has no job {short} that follows a table{hint}")
     sql = "" if uninstall else sql
     document = {"namespace": namespace, "name": short, "deleted": True, "sql": sql or None}
     if sql:

@@ -6,7 +6,7 @@ import click
 
 from holdfast_cli.commands import Options, command_group, run, subcommand
 from holdfast_cli.jobs import managing
-from holdfast_cli.jobs.options import job_options, job_path
+from holdfast_cli.jobs.options import changing_job_options, job_options, job_path, path_to_change
 from holdfast_cli.parameters import SECONDS
 
 EXAMPLES = """
@@ -69,20 +69,20 @@ def show(options: Options, name: str, namespace: str | None) -> None:
     default="60s",
     help="How long to wait for the worker to stop running the job. Default: 60s.",
 )
-@job_options
+@changing_job_options
 def pause(options: Options, name: str, wait_s: float, namespace: str | None) -> None:
     """Pauses a job, and returns once no worker is running it.
 
     While the job is paused, changes accumulate in its queue, up to the queue's size.
     """
-    run(managing.pause(options, job_path(namespace, name), wait_s), writes=True)
+    run(managing.pause(options, path_to_change(options, namespace, name), wait_s), writes=True)
 
 
 @click.argument("name")
-@job_options
+@changing_job_options
 def resume(options: Options, name: str, namespace: str | None) -> None:
     """Resumes a job that is paused or has stopped."""
-    run(managing.resume(options, job_path(namespace, name)), writes=True)
+    run(managing.resume(options, path_to_change(options, namespace, name)), writes=True)
 
 
 @click.argument("name")
@@ -91,7 +91,7 @@ def resume(options: Options, name: str, namespace: str | None) -> None:
     metavar="NAME",
     help="The job's name, to confirm that you want to discard undelivered changes or a running rollout.",
 )
-@job_options
+@changing_job_options
 def delete(options: Options, name: str, confirm: str | None, namespace: str | None) -> None:
     """Deletes a job and its change queue. Keys and database rows are kept."""
-    run(managing.delete(options, job_path(namespace, name), confirm), writes=True)
+    run(managing.delete(options, path_to_change(options, namespace, name), confirm), writes=True)

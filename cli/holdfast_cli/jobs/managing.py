@@ -168,10 +168,10 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
                 f" To delete only the job, add --confirm {job.name}"
             )
         if confirm is None and job.kind == rollouts.KIND and entry.phase != "done":
-            where = f"{job.name} -n {job.namespace}"
+            abort = f"holdfast rollout abort {job.name} -n {job.namespace}"
             raise click.UsageError(
                 f"rollout {job.name} has not ended. Without its job, devices still get what it has written,"
-                f" and nothing can stop or undo that. First run `holdfast rollout abort {where}` or `undo`,"
+                f" and nothing can stop or undo that. First run `{abort}` or `undo`,"
                 f" or add --confirm {job.name}"
             )
         options.announce_cluster()
@@ -237,7 +237,7 @@ def _fields(entry: Entry, problem: str, backlog: Backlog | None) -> dict[str, An
 
 def _progress_text(entry: Entry) -> str:
     if entry.job.kind == rollouts.KIND and entry.phase == "done":  # an aborted rollout is done too
-        return "see `holdfast rollout status`"
+        return f"see `holdfast rollout status -n {entry.job.namespace}`"
     if (progress := entry.progress) is None:
         return ""
     parts = [progress.doing if entry.phase == "running" else ""]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from holdfast_cli.commands import Function, cluster_options
+from holdfast_cli.commands import Function, Options, cluster_options
 
 
 def destination_option(function: Function) -> Function:
@@ -21,6 +21,19 @@ def job_options(function: Function) -> Function:
         "-n", "--namespace", help="Only the jobs of this namespace. Default: all namespaces."
     )
     return cluster_options(option(function))
+
+
+def changing_job_options(function: Function) -> Function:
+    """Adds the options of a command that changes a job, which it names with `path_to_change`."""
+    option = click.option(
+        "-n", "--namespace", help="The job's namespace. Default: the context's namespace, or 'default'."
+    )
+    return cluster_options(option(function))
+
+
+def path_to_change(options: Options, namespace: str | None, name: str) -> str:
+    """Returns NAMESPACE/NAME. A bare name is in the current namespace, even if only another has the job."""
+    return job_path(namespace if "/" in name else namespace or options.namespace, name)
 
 
 def job_path(namespace: str | None, name: str) -> str:

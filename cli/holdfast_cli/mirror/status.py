@@ -33,7 +33,8 @@ async def collect(options: Options, names: tuple[str, ...], max_lag_s: float) ->
         if not known or any(name not in known for name in names):
             missing = ", ".join(name for name in names if name not in known)
             what = f"{missing} is not a mirror in this cluster" if missing else "this cluster has no mirror"
-            raise CommandError(f"{what}. Ask the cluster that has the copy, or run `holdfast mirror create`")
+            advice = "Ask the cluster that has the copy, or run `holdfast mirror create NAMESPACE`"
+            raise CommandError(f"{what}. {advice}")
         return await for_all(_row(clusters, known[name], max_lag_s) for name in names or sorted(known))
 
 

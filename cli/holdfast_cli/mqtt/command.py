@@ -63,4 +63,5 @@ def create(
     See docs/guide/firmware.md.
     """
     work = creating.create(options, namespace, name, destination, prefix, allow, replace=replace)
-    run(work, continues=f"if job {name} exists, it continues to run: see `holdfast job show {name}`")
+    path = f"{namespace}/{name}"
+    run(work, continues=f"if job {path} exists, it continues to run: see `holdfast job show {path}`")

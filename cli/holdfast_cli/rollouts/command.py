@@ -59,7 +59,7 @@ _FILE = click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True)
 def register(root: click.Group) -> None:
     text = """Changes the settings of many devices in stages.
 
-    A rollout is a job, so it needs a running worker. `holdfast job delete` removes a rollout and leaves its
+    A rollout is a job, so it needs a running worker. `job delete` removes a rollout and leaves its
     values in place.
     """
     group = command_group(root, "rollout", text, EXAMPLES)

@@ -31,7 +31,9 @@ def print_rollout(options: Options, rollout: Rollout, more: dict[str, Any] | Non
     if options.is_json:
         print_json(dataclasses.asdict(rollout) | (more or {}))
         return
-    is_planned, where = rollout.state == "planned", f"{rollout.name} -n {rollout.namespace}"
+    is_planned = rollout.state == "planned"
+    status = f"holdfast rollout status {rollout.name} -n {rollout.namespace}"
+    undo = f"holdfast rollout undo {rollout.name} -n {rollout.namespace}"
     unhappy = " ".join(f"--devices {verdict}" for verdict in (BAD, UNKNOWN) if rollout.verdicts[verdict])
     lines = {
         "rollout": rollout.name + ("" if is_planned else f", started {time_text(rollout.created_ms)}"),
@@ -44,8 +46,8 @@ def print_rollout(options: Options, rollout: Rollout, more: dict[str, Any] | Non
         "desired": patches.dumps(rollout.desired),
         "selection": _selection_text(rollout.plan["selection"]),
         "rules": _rules_text(rollout.plan),
-        "why": unhappy and f"see `holdfast rollout status {where} {unhappy}`",
-        "next": rollout.state == "aborted" and f"`holdfast rollout undo {where}` restores the earlier values",
+        "why": unhappy and f"see `{status} {unhappy}`",
+        "next": rollout.state == "aborted" and f"`{undo}` restores the earlier values",
     }
     for label, text in lines.items():
         if text:

@@ -148,7 +148,7 @@ def warm(
             if evicted := evictions.evicted_between(
                 before, await evictions.eviction_counters(options, client)
             ):
-                note(evictions.text_of(evicted))
+                note(evictions.text_of(evicted, client.namespace))
 
     try:
         run(fill(), writes=True, next_step="once that is fixed, run the same command again")

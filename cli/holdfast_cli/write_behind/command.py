@@ -16,7 +16,13 @@ from holdfast_cli.commands import (
     run,
     subcommand,
 )
-from holdfast_cli.jobs.options import destination_option, job_options, job_path
+from holdfast_cli.jobs.options import (
+    changing_job_options,
+    destination_option,
+    job_options,
+    job_path,
+    path_to_change,
+)
 from holdfast_cli.output import (
     Columns,
     Fields,
@@ -149,7 +155,8 @@ def create(options: Options, **asked: Any) -> None:
     In a promoted mirror, the job first compares keys and rows, as `holdfast write-behind resolve` does.
     """
     request = managing.CreateOptions(**asked)
-    continues = f"if job {request.name} exists, it continues: see `holdfast job show {request.name}`"
+    path = f"{request.namespace}/{request.name}"
+    continues = f"if job {path} exists, it continues: see `holdfast job show {path}`"
     run(managing.create(options, request), continues=continues)
 
 
@@ -175,16 +182,15 @@ def _refusal_fields(change: Change) -> Fields:
 
 
 @click.argument("name")
-@job_options
+@changing_job_options
 def retry(options: Options, namespace: str | None, name: str) -> None:
     """Retries the refused writes, which the job never does by itself.
 
     The writes overwrite whatever their rows hold now, so discard outdated ones first. The exit code is 1 if
     any write is refused again.
     """
-    counts = run(
-        managing.retry(options, job_path(namespace, name)), continues="the job still retries the writes"
-    )
+    path = path_to_change(options, namespace, name)
+    counts = run(managing.retry(options, path), continues="the job still retries the writes")
     print_line(options, counts, f"{counts['stored']} stored, {counts['refused']} still refused")
     if counts["refused"]:
         click.get_current_context().exit(EXIT_ERROR)
@@ -193,7 +199,7 @@ def retry(options: Options, namespace: str | None, name: str) -> None:
 @click.argument("name")
 @click.argument("keys", nargs=-1)
 @click.option("--all", "everything", is_flag=True, help="Discard all refused writes.")
-@job_options
+@changing_job_options
 def discard(
     options: Options, namespace: str | None, name: str, keys: tuple[str, ...], everything: bool
 ) -> None:
@@ -205,7 +211,7 @@ def discard(
     if bool(keys) == everything:
         raise click.UsageError("give keys, or --all")
     wanted = set(map(parse_bytes, keys))
-    path = job_path(namespace, name)
+    path = path_to_change(options, namespace, name)
     continues = f"some writes may be discarded. If the job is still paused, run `holdfast job resume {path}`"
     count = run(managing.discard(options, path, None if everything else wanted), continues=continues)
     print_line(options, {"discarded": count}, f"discarded {count_text(count, 'write')}")
@@ -233,7 +239,7 @@ def discard(
     "--confirm", metavar="NAME", help="The job's name, to confirm --trust database without a prompt."
 )
 @click.option("--no-wait", is_flag=True, help="Do not wait for the comparison and the copy.")
-@job_options
+@changing_job_options
 def resolve(options: Options, namespace: str | None, name: str, **asked: Any) -> None:
     """Reconciles keys and rows after a restore or a recovery, and resumes the job.
 
@@ -248,4 +254,5 @@ def resolve(options: Options, namespace: str | None, name: str, **asked: Any) ->
         raise click.UsageError(
             f"--trust {asked['trust']} leaves no key unclear: give only one of the options"
         )
-    run(managing.resolve(options, job_path(namespace, name), **asked), continues="run the command again")
+    path = path_to_change(options, namespace, name)
+    run(managing.resolve(options, path, **asked), continues="run the command again")

@@ -20,12 +20,12 @@ class OwningTable(NamedTuple):
     has_labels: bool
     prefix: str
 
-    def refusal(self, what: str) -> HoldfastError:
+    def refusal(self, what: str, namespace: str) -> HoldfastError:
         """Returns the error for a write of something that this table owns."""
         return error(
             Reason.INVALID,
             f"the namespace follows the table {self.name}, which owns {what}: change the rows instead. To"
-            f" stop following it, run `holdfast follow delete {self.job}`",
+            f" stop following it, run `holdfast follow delete {namespace}/{self.job}`",
             field="namespace",
         )
 

@@ -58,6 +58,7 @@ class FakeDevices:
     searches_at_shards = found_tombstone = is_hashed = False
     elapsed_ms = age_ms = 0
     home = Home(0)
+    namespace = "NAMESPACE"  # only for commands in messages, which no fake runs
 
     def __init__(self, backend: Any) -> None:
         self._backend = backend

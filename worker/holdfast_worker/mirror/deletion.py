@@ -63,7 +63,8 @@ def _check_is_source(ours: Namespace, *, force: bool) -> None:
     name, queues, role = ours.name, _queues(ours), ours.mirror.role
     if role == Role.ROLE_SUPERSEDED:
         raise refusal(
-            f"{name} here is the old primary of {ours.mirror.peer}: follow it by `holdfast mirror reverse`,"
+            f"{name} here is the old primary of {ours.mirror.peer}: follow it by"
+            f" `holdfast mirror reverse {name}`,"
             f" or accept writes beside it with `holdfast mirror promote {name} --force`"
         )
     if not queues and role != Role.ROLE_LEASED:

@@ -103,7 +103,8 @@ async def _checked(clusters: Clusters, name: str, given: str | None, *, planned:
         if not force:
             raise refusal(
                 f"{name} here is the source of {ours.mirror.peer}, not a mirror. If that one was promoted,"
-                " the way back is `holdfast mirror reverse`. If it is lost, or was not promoted, add --force"
+                f" the way back is `holdfast mirror reverse {name}`. If it is lost, or was not promoted, add"
+                " --force"
             )
         return Mirror(here, ours, None)
     mirror = Mirror(here, ours, await clusters.job(name))
@@ -167,7 +168,8 @@ async def _check_not_given_up(mirror: Mirror) -> None:
     if theirs and theirs.mirror.role != Role.ROLE_SUPERSEDED:
         raise refusal(
             f"the promotion of {mirror.name} was interrupted, and its source may have taken writes since. To"
-            " give these up, add --force. To follow the source again, run `holdfast mirror create` with"
+            " give these up, add --force. To follow the source again, run"
+            f" `holdfast mirror create {mirror.name}` with"
             " --overwrite"
         )
 

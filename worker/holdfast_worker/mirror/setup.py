@@ -207,11 +207,11 @@ def _own_obstacle(pair: _Pair, options: MirrorOptions) -> str:
             f"{name} here has taken over from {options.source}: run `mirror reverse` against {options.source}"
         )
     if pair.old_consumer and not options.overwrite:
-        return f"{name} here is the old primary of {options.source}: use `holdfast mirror reverse`"
+        return f"{name} here is the old primary of {options.source}: use `holdfast mirror reverse {name}`"
     if others := [each.name for each in ours.consumers if each != pair.old_consumer]:
         return (
             f"namespace {name} here has consumers ({', '.join(others)}), and a mirror can have none: delete"
-            " their jobs or mirrors, or drop them with `holdfast consumer drop`"
+            f" their jobs or mirrors, or drop them with `holdfast consumer drop NAME -n {name}`"
         )
     return ""
 

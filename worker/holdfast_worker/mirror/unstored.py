@@ -60,7 +60,7 @@ async def _unstored(source: Side, consumer: Consumer, *, is_fenced: bool) -> str
         entry = next((each for each in entries if each.job.consumer == consumer.name), None)
         who = f"job {entry.job.path} ({entry.phase})" if entry else f"consumer {consumer.name}"
         if refused and not refused[0].refusal.startswith(NOT_YET):
-            advice = "Write it again, or see `holdfast write-behind refused` there"
+            advice = f"Write it again, or see `holdfast write-behind refused JOB -n {source.namespace}` there"
             return f"{who} has refused the write of {bytes_text(refused[0].key[:80])}. {advice}"
         is_empty = not (queued.changes or refused)
         is_late = time.monotonic() >= deadline

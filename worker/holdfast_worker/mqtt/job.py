@@ -72,7 +72,7 @@ async def _check_home(run: Run) -> None:
     if job.home != home:
         raise RetryError(
             f"it began in an earlier namespace of the name {job.namespace}. To serve the devices of this one,"
-            " run `holdfast mqtt create` with --replace"
+            f" run `holdfast mqtt create {job.name} -n {job.namespace}` with --replace"
         )
 
 

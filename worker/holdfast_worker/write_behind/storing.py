@@ -26,7 +26,7 @@ PARTS: Final = 8
 ROWS_MAX: Final = 10_000
 """The maximum number of rows in a transaction. The limit drops for a while after a timeout."""
 _ONLY_UPDATES: Final = Refusal("the job only updates rows, and deletes none")
-_WAS_REFUSED: Final = Refusal("it was refused: see `holdfast write-behind retry` and `discard`")
+_WAS_REFUSED: Final = Refusal("it was refused: see `write-behind retry` and `discard`")
 _TAGS: Final = b"holdfast/tag/"  # the prefix of the tag keys of `Cached`
 
 

@@ -87,7 +87,7 @@ def _refusal_by_limit(space: Keyspace, unit: int, written: int) -> OpResult | No
     if written > limit:
         message = (
             f"a write of {written} {name} is larger than the namespace's limit of {limit} {name}: raise it"
-            f" with `holdfast namespace set --max-{name}`"
+            f" with `holdfast namespace set NAMESPACE --max-{name}`"
         )
         return OpResult(int(Reason.OUT_OF_SPACE), message=message, field=LIMIT_FIELDS[unit])
     if not policy.eviction.evicts or written > granted:

@@ -233,9 +233,11 @@ def _full(queue: ChangeQueue) -> OpResult:
     consumer, advice = queue.consumer, "Try again when the consumer has caught up"
     if queue.refused.key_count:
         repair = "Refused changes stay until their keys are written again: see " + (
-            "`holdfast write-behind refused`, then `retry` or `discard`, or raise the job's --queue-size"
+            "`holdfast write-behind refused NAMESPACE/JOB`, then `retry` or `discard`, or raise the job's"
+            " --queue-size"
             if consumer.is_of_write_behind
-            else f"`holdfast consumer read {consumer.name} --refused`, which discards them with --confirm"
+            else f"`holdfast consumer read {consumer.name} -n NAMESPACE --refused`, which discards them with"
+            " --confirm"
         )
         advice = f"{advice}. {repair}" if queue.records.key_count else repair
     cause = (

@@ -120,7 +120,7 @@ function Namespaces({ namespaces }) {
 function FirstSteps() {
   return html`<${Card} title="The cluster is empty" description="Store a key, or start a thousand simulated devices.">
     <div class="columns">
-      <${Command} words="put greeting hello" />
+      <${Command} words="put greeting hello -n default" />
       <${Command} words="simulate-devices" />
     </div>
   <//>`;

@@ -231,6 +231,6 @@ def limit_refusal(namespace: str, name: str, limit: str, wait_s: float) -> Holdf
     """
     message = (
         f"namespace {namespace} is at its limit of {limit}: retry in {wait_s:.1f} s, or raise the limit with"
-        " `holdfast namespace set`"
+        f" `holdfast namespace set {namespace}`"
     )
     return error(Reason.BUSY, message, field=f"limits.{name}", retry_after_ms=math.ceil(1000 * wait_s))

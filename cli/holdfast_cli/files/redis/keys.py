@@ -16,7 +16,7 @@ from holdfast_cli.files.rows import BadRow, Number, Row, WarningCallback, check_
 
 EXPIRED: Final = "the key has expired and is left out"
 FIELDS_EXPIRE: Final = "fields of the hash expire on their own"
-FROM_SERVER: Final = "read the running server with `holdfast load redis://HOST:PORT`"
+FROM_SERVER: Final = "read the running server with `holdfast load redis://HOST:PORT -n NAMESPACE`"
 ADVICE: Final = f"load a snapshot, as `redis-cli --rdb dump.rdb` writes it, or {FROM_SERVER}"
 _REPLACEMENT: Final = "\ufffd".encode()
 STORED_TYPES: Final = ("string", "hash", "list", "set", "zset")

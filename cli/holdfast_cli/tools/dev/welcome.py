@@ -67,8 +67,8 @@ def print_text(folder: Path, shape: Shape, secrets: dict[str, str | None]) -> No
         click.echo(f"  export HOLDFAST_TLS_CA={shlex.quote(str(secrets['tls_ca']))}")
         click.echo(f"  export HOLDFAST_TOKEN={secrets['token'] or another}")
     reader = shape.address(shape.node_ids()[-1] if is_local else shape.first)
-    click.echo("  holdfast put greeting hello")
-    click.echo(f"  holdfast get greeting --endpoints {reader}")
+    click.echo("  holdfast put greeting hello -n default")
+    click.echo(f"  holdfast get greeting -n default --endpoints {reader}")
     click.echo("  holdfast cluster status")
     if is_local and len(shape.node_ids()) >= 3:  # the others are a majority
         lock = shlex.quote(str(dev_layout.node_home(folder.absolute(), shape.node_ids()[1]) / "data/LOCK"))

@@ -39,6 +39,7 @@ REPORT_S = 5.0
 BAD = {"firmware": "2.6.0"}
 BAD_ROLLOUT = (
     "holdfast rollout start bad firmware=2.6.0 --label simulated=yes --canary 10 --deadline 10s --wait"
+    " -n {namespace}"
 )
 """The suggested command for a failing rollout.
 
@@ -211,7 +212,7 @@ async def simulate(
                 reporter.cancel()
             note(f"{plan.devices} devices are running; try: holdfast device list --differs -n {namespace}")
             if plan.bad == BAD:
-                note(f"to see a bad rollout stop: {BAD_ROLLOUT} -n {namespace}")
+                note(f"to see a bad rollout stop: {BAD_ROLLOUT.format(namespace=namespace)}")
             await devices.live(seconds)
             wrong = await devices.check()
         except ExceptionGroup as group:

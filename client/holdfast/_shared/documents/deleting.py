@@ -29,7 +29,7 @@ class Delete(Write):
             self._response = attempt.answer or self._response
             return Effect.NONE
         if (table := attempt.inputs.rules.table) is not None:
-            ownership.check_deletion(table, document.device, document.record)
+            ownership.check_deletion(attempt.inputs.store.namespace, table, document.device, document.record)
             if request.uncached or not document.key_revision:  # its row may be on the way
                 return Effect.NONE
         if request.uncached:

@@ -30,7 +30,8 @@ class Import(Write):
                 result=result, version=version_after(earlier, document)
             )
             return Effect.NONE
-        ownership.check_write(attempt.inputs.rules.table, self._imported.values)
+        inputs = attempt.inputs
+        ownership.check_write(inputs.store.namespace, inputs.rules.table, self._imported.values)
         rules = attempt.inputs.schema() if (desired := self._imported.values.get("desired", {})) else ""
         result = self._change(document, attempt)
         if rules and not self._imported.is_superseded(document):

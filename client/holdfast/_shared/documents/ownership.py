@@ -10,18 +10,20 @@ from holdfast._shared.protocol.argument_types import invalid
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
 
-def check_write(table: OwningTable | None, sections: Container[str], job_id: str = "") -> None:
+def check_write(
+    namespace: str, table: OwningTable | None, sections: Container[str], job_id: str = ""
+) -> None:
     """Raises INVALID if a write of these sections is not the writer's to make. A job gives its id."""
     if job_id:
         if table is None or table.job_id != job_id:
             raise invalid("row.job_id", "the namespace does not follow the table of this job")
     elif table is not None and "desired" in sections:
-        raise table.refusal("the settings of its devices")
+        raise table.refusal("the settings of its devices", namespace)
     elif table is not None and table.has_labels and "labels" in sections:
-        raise table.refusal("the labels of its devices")
+        raise table.refusal("the labels of its devices", namespace)
 
 
-def check_deletion(table: OwningTable, device: str, record: DeviceRecord) -> None:
+def check_deletion(namespace: str, table: OwningTable, device: str, record: DeviceRecord) -> None:
     """Raises INVALID if the device has a row."""
     if device.startswith(table.prefix) and record.HasField("row_version") and not rows.is_deleted(record):
-        raise table.refusal("this device")
+        raise table.refusal("this device", namespace)

@@ -32,6 +32,7 @@ class Store(Protocol):
     Methods raise HoldfastError if they fail, at the latest at the call's deadline.
     """
 
+    namespace: str
     now_ms: int
     """The cluster's time at the last answer."""
     home: Home

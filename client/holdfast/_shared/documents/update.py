@@ -98,7 +98,9 @@ class Update(Patching):
         table, edit = inputs.rules.table, self._edit
         if table is not None and self.request.from_device:
             edit = edit.without_settings()
-        ownership.check_write(table, edit.sections, self._row.job_id if self._row else "")
+        ownership.check_write(
+            inputs.store.namespace, table, edit.sections, self._row.job_id if self._row else ""
+        )
         return edit
 
     def hear(self, document: Document) -> bool:

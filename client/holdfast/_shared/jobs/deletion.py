@@ -48,7 +48,9 @@ def advising_if_full() -> Iterator[None]:
     try:
         yield
     except OutOfSpaceError as full:
-        advice = f"use `holdfast job delete`, or `holdfast namespace set {JOBS_NAMESPACE} --budget`"
+        advice = (
+            f"use `holdfast job delete NAMESPACE/NAME`, or `holdfast namespace set {JOBS_NAMESPACE} --budget`"
+        )
         message = f"namespace {JOBS_NAMESPACE} has no room for another job: {advice} ({full.message})"
         raise error(full.reason, message, field=full.field) from None
 

@@ -62,11 +62,11 @@ def job_kind_of(consumer: str) -> str:
     return next(named, "")
 
 
-def job_warning(dropped_consumer: str) -> str:
+def job_warning(dropped_consumer: str, namespace: str) -> str:
     """Returns a warning if a job is likely to read the consumer that is being dropped, or else ""."""
     if not (kind := job_kind_of(dropped_consumer)):
         return ""
     return (
         f"if a {kind} job still reads {dropped_consumer}, it stops and misses all later changes."
-        " `holdfast job delete` removes a job together with its queue"
+        f" `holdfast job delete NAME -n {namespace}` removes a job together with its queue"
     )

@@ -267,4 +267,5 @@ async def _check_stored(client: Client, key: bytes) -> None:
     # This client may not have heard of a new consumer yet.
     if not any(each.stores and key.startswith(each.prefix) for each in await client.changes.list()):
         message = f"nothing would store {key!r} of namespace {client.namespace}, so it is not changed"
-        raise error(Reason.UNKNOWN_CONSUMER, f"{message}: run `holdfast write-behind create` first")
+        advice = f"run `holdfast write-behind create -n {client.namespace}` first"
+        raise error(Reason.UNKNOWN_CONSUMER, f"{message}: {advice}")

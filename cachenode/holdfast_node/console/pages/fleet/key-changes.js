@@ -87,7 +87,8 @@ function DeleteDialog(props) {
     ${
       isStored &&
       html`<${Notice} tone="warn">
-        Write-behind stores this key, and its row stays. To delete both, use <code>holdfast del --remove</code>.
+        Write-behind stores this key, and its row stays. To delete both, use${" "}
+        <code>holdfast del --remove -n ${props.namespace}</code>.
       <//>`
     }
   <//>`;

@@ -38,7 +38,7 @@ SLOW_STEPS: Final = 100_000
 """The cost above which a check counts as slow, which is about 1 ms."""
 _WIDE_CLASS: Final = re.compile(r"\\[pPSWDuUx]|-[^\x00-\x7f]|\[\^")
 _SHORTEN: Final = r"instead of a count such as \p{L}{1,200}, write \p{L}+ and maxLength"
-_REPLACE: Final = ". This is the stored schema: replace it with `holdfast device schema --file`"
+_REPLACE: Final = ". This is the stored schema: replace it with `holdfast device schema -n NAMESPACE --file`"
 
 
 def _library() -> Any:

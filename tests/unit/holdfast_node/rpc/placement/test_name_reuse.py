@@ -66,7 +66,7 @@ def test_a_new_namespace_inherits_nothing_and_says_so():
     note = leader.run(name_reuse.before_creation, "shop", dry_run=False)
 
     assert (note, leader.left()) == (preview, REMOVED)
-    assert "role agency (read); the settings of `holdfast auth namespace`" in note
+    assert "role agency (read); the settings of `holdfast auth namespace " in note
 
 
 @pytest.mark.parametrize(("home", "left"), [(7, KEPT), (8, REMOVED)])
