@@ -26,6 +26,8 @@ from bench.bench import Bench
 from tests.integration.command_line import Holdfast
 
 KEY_BYTES = 10
+TTL_MS = 86_400_000
+"""It outlasts a replay, and lets the default policy evict the keys."""
 
 
 def read_trace(path: str, length: int) -> list[bytes]:
@@ -62,7 +64,7 @@ def replay(
             return textbook.replay(
                 part,
                 lambda keys: [key for key, hit in zip(keys, client.get_many(keys), strict=True) if not hit],
-                lambda keys: client.put_many(dict.fromkeys(keys, value)),
+                lambda keys: client.put_many(dict.fromkeys(keys, value), ttl_ms=TTL_MS),
             )
 
         half, later = len(trace) // 2, len(trace) * 6 // 10
@@ -98,7 +100,7 @@ def main() -> None:
     parser.add_argument("--length", type=int, default=100_000, help="reads of each trace")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder, Bench(Path(folder)).ours() as side:
-        for policy in options.eviction or ["adaptive"]:
+        for policy in options.eviction or ["expiring"]:
             ratios, model = [], policy if policy in textbook.CACHES else "lru"
             for path, _, entries in (each.rpartition(":") for each in options.traces):
                 trace = read_trace(path, options.length)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
 
-from holdfast_node.eviction.policies import DEFAULT, POLICIES
+from holdfast_node.eviction.policies import POLICIES
 
 from bench.textbook import STEP
 
@@ -157,7 +157,7 @@ def main() -> None:
         trace, entries, cells = read_trace(path, options.length) if path else [], int(size), []
         for name, life in LOADS.items():
             batches = list(batches_of(life, entries, trace, options.calls))
-            ours, lru = (hit_ratio(policy, batches, entries) for policy in (DEFAULT, None))
+            ours, lru = (hit_ratio(policy, batches, entries) for policy in ("adaptive", None))
             cells.append(f"{name} {ours:.1f} ({lru:.1f})")
         print(f"{Path(path).name or 'alone'}: {', '.join(cells)}", flush=True)
 

@@ -16,7 +16,10 @@ from __future__ import annotations
 from typing import Final
 
 FEATURES: Final = {
-    9: ("only nodes of 0.8.0 or later can join the cluster or open its data",),
+    9: (
+        "only nodes of 0.8.0 or later can join the cluster or open its data",
+        "new namespaces without a policy, and `default` with clock or adaptive, evict only keys with a TTL",
+    ),
 }
 """The features that each level above the floor adds, as `holdfast cluster upgrade` lists them."""
 

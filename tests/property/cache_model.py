@@ -120,7 +120,7 @@ class Model:
             assert opened.policy
             if opened.policy.epoch >= self.policy.epoch:
                 self.policy = opened.policy
-        elif opened.kind == commands.EVICT and self.policy.eviction is Eviction.CLOCK:
+        elif opened.kind == commands.EVICT and self.policy.eviction is not Eviction.NOEVICT:
             self.evicts_left = min(self.evicts_left, opened.keys_max)
             self.evict(Size(), [])
         return []
@@ -134,15 +134,36 @@ class Model:
         return results
 
     def evict_named(self, keys: Sequence[bytes]) -> None:
-        if self.policy.eviction is Eviction.CLOCK:
-            gone = [key for key in dict.fromkeys(keys) if key in self.keys]
-            self.drop("EVICTED", gone)
-            self.named += len(gone)
+        gone = [key for key in dict.fromkeys(keys) if key in self.keys and self.may_evict(key)]
+        self.drop("EVICTED", gone)
+        self.named += len(gone)
+
+    def may_evict(self, key: bytes) -> bool:
+        eviction = self.policy.eviction
+        return eviction is Eviction.CLOCK or (eviction is Eviction.EXPIRING and self.keys[key].deadline > 0)
 
     def fits(self, growth: Size) -> bool:
         return all(more <= room for more, room in zip(growth, self.room(), strict=True))
 
     def evict(self, growth: Size, spared: list[bytes]) -> None:
+        is_clock = self.policy.eviction is Eviction.CLOCK
+        gone = self.turn_hand(growth, spared) if is_clock else self.take_next_to_expire(growth, spared)
+        if gone:
+            self.revision += 1
+            for key in gone:
+                self.event("EVICTED", key)
+
+    def take_next_to_expire(self, growth: Size, spared: list[bytes]) -> list[bytes]:
+        gone = []
+        for _, key in sorted((held.deadline, key) for key, held in self.keys.items() if held.deadline):
+            if self.fits(growth) or not self.evicts_left or key in spared:
+                break
+            del self.keys[key]
+            gone.append(key)
+            self.evicts_left -= 1
+        return gone
+
+    def turn_hand(self, growth: Size, spared: list[bytes]) -> list[bytes]:
         gone = []
         while not self.fits(growth) and self.evicts_left and self.visits_left > 0:
             key = min((key for key in self.keys if key >= self.hand), default=None)
@@ -160,10 +181,7 @@ class Model:
                     del self.keys[key]
                     gone.append(key)
                     self.evicts_left -= 1
-        if gone:
-            self.revision += 1
-            for key in gone:
-                self.event("EVICTED", key)
+        return gone
 
     # ---- operations
 
@@ -268,19 +286,23 @@ class Model:
         if not lacking:
             return
         sizes = [size(key, after[key]) for key in changed if key in after]
+        needed = sizes
+        if self.policy.eviction is Eviction.EXPIRING:
+            named = op.keys()
+            needed = [size(key, held) for key, held in after.items() if key in named or not held.deadline]
         for unit in lacking:
-            self.require_eviction(unit, Size(sum(sizes), len(sizes))[unit])
+            self.require_eviction(unit, Size(sum(needed), len(needed))[unit])
         revision = self.revision
         self.evict(growth, list(op.keys()))
         self.fitted = self.revision > revision
 
-    def require_eviction(self, unit: int, written: int) -> None:
+    def require_eviction(self, unit: int, needed: int) -> None:
         """Refuses a write that lacks room in this unit, unless eviction may make it."""
         policy = self.policy
         most, overshoot = policy.slice[unit], limits.SLICE_OVERSHOOT
         if unit == BYTES and (not policy.limit.bytes or policy.budget_bytes < most):
             most, overshoot = policy.budget_bytes, limits.BUDGET_OVERSHOOT
-        if policy.eviction is Eviction.NOEVICT or written > most:
+        if policy.eviction is Eviction.NOEVICT or needed > most:
             raise Refused(Reason.OUT_OF_SPACE)
         if self.used()[unit] > most + most // overshoot:
             raise Refused(Reason.BUSY)

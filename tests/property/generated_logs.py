@@ -99,7 +99,7 @@ def operations(draw: Any, stamp: int) -> bytes:
 POLICIES = st.builds(
     Policy,
     st.sampled_from([400, 700, 1500, 10**6]),
-    st.sampled_from([Eviction.CLOCK, Eviction.CLOCK, Eviction.NOEVICT]),
+    st.sampled_from([Eviction.CLOCK, Eviction.CLOCK, Eviction.NOEVICT, Eviction.EXPIRING]),
     st.just(1_000_000),
     st.just(10**9),
     limit=st.sampled_from([Size(), Size(), Size(bytes=1000), Size(keys=5), Size(1000, 5)]),

@@ -40,7 +40,7 @@ class Entries:
         self.units = rng.choice([None, Units(1, b"/", hashed=True)])
         self.policy = Policy(
             budget_bytes=rng.choice([1500, 1 << 30]),
-            eviction=rng.choice(list(Eviction)),
+            eviction=rng.choice([Eviction.CLOCK, Eviction.NOEVICT]),
             history_events=20,
             epoch=1,
             consumers=rng.choice([(), (DATABASE,)]),

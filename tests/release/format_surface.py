@@ -10,7 +10,11 @@ from typing import Any, Final
 from tests.release import protocol_surface
 from tests.release.comparing import differences
 
-ADDED: Final[dict[str, int]] = {}
+ADDED: Final[dict[str, int]] = {
+    "enums holdfast_node.v1.Eviction EVICTION_EXPIRING": 9,
+    "messages holdfast_node.v1.ReplicaReport kept_bytes": 9,
+    "messages holdfast_node.v1.SliceReport kept": 9,
+}
 """What was added since the latest release -> the level from which nodes store or send it.
 
 A key is a path as the failing test prints it, or its first words: "messages holdfast_raft.v1.Hello zone".

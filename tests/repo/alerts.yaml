@@ -36,13 +36,12 @@ tests:
       - {series: 'holdfast_disk_limit_bytes{cluster="blue", instance="n1"}', values: "100x120"}
       - {series: 'holdfast_disk_fault{cluster="blue", instance="n1"}', values: "0x120"}
       - {series: 'holdfast_recent_crashes{cluster="blue", instance="n1"}', values: "2x120"}
-      - {series: 'holdfast_shard_bytes{cluster="blue", instance="n1", shard="2"}', values: "89x120"}
+      - {series: 'holdfast_shard_kept_bytes{cluster="blue", instance="n1", shard="2"}', values: "89x120"}
       - {series: 'holdfast_shard_budget_bytes{cluster="blue", instance="n1", shard="2"}', values: "100x120"}
-      - {series: 'holdfast_shard_evicts{cluster="blue", instance="n1", shard="2"}', values: "0x120"}
       # A full cache.
       - {series: 'holdfast_shard_bytes{cluster="green", instance="m1", shard="2"}', values: "100x120"}
       - {series: 'holdfast_shard_budget_bytes{cluster="green", instance="m1", shard="2"}', values: "100x120"}
-      - {series: 'holdfast_shard_evicts{cluster="green", instance="m1", shard="2"}', values: "1x120"}
+      - {series: 'holdfast_shard_kept_bytes{cluster="green", instance="m1", shard="2"}', values: "0x120"}
       - {series: 'holdfast_clock_offset_seconds{cluster="blue", instance="n1"}', values: "-0.4x120"}
       # 15 days are left; a key came a minute after its certificate; a node has been open for half a minute.
       - {series: 'holdfast_tls_expiry_timestamp_seconds{cluster="blue", instance="n1"}', values: "1296000x120"}
@@ -59,9 +58,8 @@ tests:
       - {series: 'holdfast_shard_quorum{cluster="blue", instance="n1", shard="2"}', values: "1x120"}
       - {series: 'holdfast_placement_quorum{cluster="blue", instance="n1"}', values: "1x120"}
       - {series: 'holdfast_other_cluster_nodes{cluster="blue", instance="n1"}', values: "0x120"}
-      - {series: 'holdfast_namespace_evicts{cluster="blue", instance="n1", namespace="shop"}', values: "0x120"}
-      - {series: 'holdfast_namespace_bytes{cluster="blue", instance="n1", namespace="shop"}', values: "84x120"}
-      - {series: 'holdfast_namespace_keys{cluster="blue", instance="n1", namespace="shop"}', values: "84x120"}
+      - {series: 'holdfast_namespace_kept_bytes{cluster="blue", instance="n1", namespace="shop"}', values: "84x120"}
+      - {series: 'holdfast_namespace_kept_keys{cluster="blue", instance="n1", namespace="shop"}', values: "84x120"}
       - {series: 'holdfast_namespace_watches{cluster="blue", instance="n1", namespace="shop"}', values: "84x120"}
       - {series: 'holdfast_namespace_operations_total{cluster="blue", instance="n1", namespace="shop"}', values: "0+1260x120"}
       - {series: 'holdfast_namespace_traffic_bytes_total{cluster="blue", instance="n1", namespace="shop"}', values: "0+1260x120"}
@@ -236,7 +234,7 @@ tests:
       - {series: 'holdfast_wal_sync_seconds_bucket{cluster="blue", instance="n1", le="+Inf"}', values: "0+100x60"}
       - {series: 'holdfast_wal_disk_full{cluster="blue", instance="n1"}', values: "1x60"}
       - {series: 'holdfast_disk_fault{cluster="blue", instance="n1"}', values: "0x44 1 0x15"}
-      - {series: 'holdfast_shard_bytes{cluster="blue", instance="n1", shard="2"}', values: "91x60"}
+      - {series: 'holdfast_shard_kept_bytes{cluster="blue", instance="n1", shard="2"}', values: "91x60"}
       - {series: 'holdfast_shard_budget_bytes{cluster="blue", instance="n1", shard="2"}', values: "100x60"}
       - {series: 'holdfast_clock_offset_seconds{cluster="blue", instance="n1"}', values: "-0.6x60"}
       - {series: 'holdfast_loop_stall_seconds_count{cluster="blue", instance="n1"}', values: "0+2x60"}
@@ -330,21 +328,20 @@ tests:
   - name: namespaces near a limit by the sum of two nodes, one at its limit, and a full cache
     interval: 1m
     input_series:
-      - {series: 'holdfast_namespace_bytes{cluster="blue", instance="n1", namespace="store"}', values: "450x10"}
+      - {series: 'holdfast_namespace_kept_bytes{cluster="blue", instance="n1", namespace="store"}', values: "450x10"}
       - {series: 'holdfast_namespace_limit{cluster="blue", instance="n1", namespace="store", limit="bytes"}', values: "1000x10"}
       - {series: 'holdfast_namespace_operations_total{cluster="blue", instance="n1", namespace="busy", kind="read"}', values: "0+2700x10"}
-      - {series: 'holdfast_namespace_bytes{cluster="blue", instance="n2", namespace="store"}', values: "450x10"}
+      - {series: 'holdfast_namespace_kept_bytes{cluster="blue", instance="n2", namespace="store"}', values: "450x10"}
       - {series: 'holdfast_namespace_limit{cluster="blue", instance="n2", namespace="store", limit="bytes"}', values: "1000x10"}
       - {series: 'holdfast_namespace_operations_total{cluster="blue", instance="n2", namespace="busy", kind="read"}', values: "0+2700x10"}
-      - {series: 'holdfast_namespace_evicts{cluster="blue", instance="n1", namespace="store"}', values: "0x10"}
-      - {series: 'holdfast_namespace_keys{cluster="blue", instance="n1", namespace="store"}', values: "5x10"}
+      - {series: 'holdfast_namespace_kept_keys{cluster="blue", instance="n1", namespace="store"}', values: "5x10"}
       - {series: 'holdfast_namespace_limit{cluster="blue", instance="n1", namespace="store", limit="keys"}', values: "100x10"}
       - {series: 'holdfast_namespace_limit{cluster="blue", instance="n1", namespace="busy", limit="operations_per_s"}', values: "100x10"}
       - {series: 'holdfast_namespace_refusals_total{cluster="blue", instance="n1", namespace="busy", reason="BUSY", limit="watches"}', values: "0+5x10"}
       - {series: 'holdfast_namespace_refusals_total{cluster="blue", instance="n1", namespace="store", reason="INVALID", limit=""}', values: "0+5x10"}
       - {series: 'holdfast_namespace_bytes{cluster="blue", instance="n1", namespace="cache"}', values: "1000x10"}
       - {series: 'holdfast_namespace_limit{cluster="blue", instance="n1", namespace="cache", limit="bytes"}', values: "1000x10"}
-      - {series: 'holdfast_namespace_evicts{cluster="blue", instance="n1", namespace="cache"}', values: "1x10"}
+      - {series: 'holdfast_namespace_kept_bytes{cluster="blue", instance="n1", namespace="cache"}', values: "0x10"}
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 9m

@@ -197,7 +197,7 @@ class CatalogCalls:
         return pb.BeginRestoreResponse(restore=restore)
 
     async def _stage(self, leading: Leading, request: pb.StageNamespaceRequest) -> pb.StageNamespaceResponse:
-        namespace = convert.requested_namespace(request.namespace)._replace(
+        namespace = convert.requested_namespace(request.namespace, leading.state.level)._replace(
             mirror=Mirror.of(request.namespace.mirror).after_loss(),
             home=request.namespace.home,
             consumers=tuple(map(Consumer.of, request.namespace.consumers)),

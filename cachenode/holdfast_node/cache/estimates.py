@@ -68,11 +68,11 @@ def growth(space: Keyspace, ops: Iterable[Op]) -> Growth:
 
 
 def none_fits(space: Keyspace, ops: Sequence[Op]) -> bool:
-    """Returns whether every write is an unconditional put of a new key that exceeds the budget.
+    """Returns whether every write is an unconditional put of a new key that no eviction makes room for.
 
     This result is exact, not an estimate.
     """
-    free_bytes = space.policy.budget_bytes - space.pages.byte_count
+    free_bytes = space.policy.budget_bytes - space.kept().bytes
     return all(
         op.kind in (PUT, PUT_MANY) and op.if_revision == NO_REVISION and op.presence == EITHER for op in ops
     ) and all(

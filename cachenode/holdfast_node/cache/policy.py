@@ -36,11 +36,22 @@ class Eviction(IntEnum):
     """Keys that were not used recently are evicted."""
     NOEVICT = 2
     """The write is refused."""
+    EXPIRING = 3
+    """Keys that have a TTL are evicted. If that cannot make enough room, the write is refused."""
 
     @property
     def evicts(self) -> bool:
-        """Whether keys are evicted to make room."""
-        return self is Eviction.CLOCK
+        """Whether any keys are evicted to make room."""
+        return self is not Eviction.NOEVICT
+
+    @property
+    def keeps(self) -> bool:
+        """Whether any keys are safe from eviction, so that they can fill the shard."""
+        return self is not Eviction.CLOCK
+
+
+EXPIRING_POLICY: Final = "adaptive"
+"""The policy that orders the victims under `Eviction.EXPIRING`."""
 
 
 class Size(NamedTuple):
@@ -214,11 +225,16 @@ class Policy(NamedTuple):
         return self._replace(slice=granted)
 
     def refusal_text(self, unit: int, used: int) -> str:
-        """Returns the message with which a full namespace that never evicts refuses a write.
+        """Returns the message with which a namespace refuses a write when kept keys fill its limit.
 
-        `used` is the usage of all its shards.
+        `used` is what all its shards keep.
         """
         name = Size._fields[unit]
+        if self.eviction is Eviction.EXPIRING:
+            return (
+                f"keys without a TTL take {used} of the namespace's limit of {self.limit[unit]} {name}, so"
+                f" the write does not fit. {permanent_keys_advice(f'--max-{name}')}"
+            )
         return (
             f"the namespace holds {used} {name} and its limit is {self.limit[unit]} {name}, so the write does"
             " not fit. Try again when keys were deleted or have expired, or raise the limit with"
@@ -240,6 +256,15 @@ class Policy(NamedTuple):
         return ""
 
 
+def permanent_keys_advice(option: str) -> str:
+    """Returns what to do when keys without a TTL fill the size that `option` sets."""
+    return (
+        "Such keys are never evicted. Delete some, give them a TTL, or raise the size with"
+        f" `holdfast namespace set NAME {option} SIZE`. If all keys are copies that may be lost, run"
+        " `holdfast namespace set NAME --eviction adaptive`"
+    )
+
+
 class MemoryBound(NamedTuple):
     """The bounds that its nodes' memory and disks put on a shard, set by process/memory_keeper.py.
 
@@ -255,6 +280,7 @@ class MemoryBound(NamedTuple):
         is_by_disk: Whether a disk, rather than memory, caps the budget of a shard that evicts.
         why_no_overwrites: The message for callers when a node has no memory for values that compress worse
             than the current ones.
+        is_full: Whether the budget stops the shard from growing, because kept keys fill one of its nodes.
     """
 
     budget_bytes: int | None = None
@@ -265,6 +291,7 @@ class MemoryBound(NamedTuple):
     why_no_growth: str = ""
     is_by_disk: bool = False
     why_no_overwrites: str = ""
+    is_full: bool = False
 
     def refusal(self) -> HoldfastError:
         """Returns the error for a write that does not fit the capped budget."""

@@ -39,10 +39,18 @@ class Sizes:
         """
         space = self._space
         queued_bytes = 0
-        if space.policy.eviction.evicts:
-            queued_bytes = space.pages.key_count * (_EVICTION_KEY_BYTES + space.pages.mean_key_bytes())
+        if evictable := space.pages.key_count - space.kept().keys:
+            queued_bytes = evictable * (_EVICTION_KEY_BYTES + space.pages.mean_key_bytes())
         others = sum(map(_packed_bytes, (space.tombstones, *self._queue_parts())))
         return _packed_bytes(space.pages, queued_bytes) + others
+
+    @property
+    def kept_share(self) -> float:
+        """The share of the keys' size that the policy does not allow to be evicted."""
+        space = self._space
+        if not space.policy.eviction.evicts:
+            return 1.0
+        return space.kept().bytes / max(1, space.pages.byte_count)
 
     @property
     def queues_memory_bytes(self) -> int:

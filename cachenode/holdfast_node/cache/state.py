@@ -49,7 +49,7 @@ from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES, RECORD_OVE
 from holdfast_node.cache.mirror import mirror_state
 from holdfast_node.cache.mirror.mirror_state import MirrorState
 from holdfast_node.cache.op import SCAN, TAKE, Op
-from holdfast_node.cache.policy import Policy, Size
+from holdfast_node.cache.policy import Eviction, Policy, Size
 from holdfast_node.cache.queues import consuming
 from holdfast_node.cache.queues.change_queue import ChangeQueue
 from holdfast_node.cache.results import OpResult, Page, QueueStats
@@ -253,6 +253,20 @@ class State:
         """Returns the bytes and the number of keys that the shard holds."""
         return self._space.used()
 
+    def kept(self) -> Size:
+        """Returns the part of the usage that the policy does not allow to be evicted."""
+        return self._space.kept()
+
+    def may_evict(self, record: bytes) -> bool:
+        """Returns whether the policy allows the key with this record to be evicted."""
+        return self._space.may_evict(record)
+
+    @property
+    def has_evictable_keys(self) -> bool:
+        """Whether the policy evicts, and under EXPIRING, whether any key has a TTL."""
+        eviction = self._space.policy.eviction
+        return self._space.deadlines.count > 0 if eviction is Eviction.EXPIRING else eviction.evicts
+
     def granted(self) -> Size:
         """Returns the shard's slice of each namespace limit, or its usage where there is no limit."""
         return self._space.granted()
@@ -267,7 +281,7 @@ class State:
 
     def refuses_all(self, ops: Sequence[Op]) -> bool:
         """Returns whether it is certain that none of these writes would fit if they were applied now."""
-        return not self.policy.eviction.evicts and estimates.none_fits(self._space, ops)
+        return self.policy.eviction.keeps and estimates.none_fits(self._space, ops)
 
     @property
     def sizes(self) -> Sizes:
@@ -329,7 +343,7 @@ class State:
     def capacity_bytes(self) -> int:
         """The approximate size at which keys are evicted, or 0 if they never are."""
         policy = self._space.policy
-        if not policy.eviction.evicts:
+        if not self.has_evictable_keys:
             return 0
         if policy.limit.keys and self.key_count:
             return min(policy.budget_bytes, policy.slice.keys * self.byte_count // self.key_count)
@@ -349,7 +363,7 @@ class State:
         """Returns whether keys must be evicted, either now or after this much growth."""
         if self._seal_state.sealed is not None:
             return False
-        return self._space.over_budget(more_bytes, more_keys) and self._space.policy.eviction.evicts
+        return self._space.over_budget(more_bytes, more_keys) and self.has_evictable_keys
 
     def wants_touch(self) -> bool:
         """Returns whether reads should be sampled, because the shard will soon have to evict keys."""
@@ -360,7 +374,7 @@ class State:
         is_near = self.byte_count * 100 > policy.budget_bytes * percent or (
             policy.limit.keys > 0 and self.key_count * 100 > policy.slice.keys * percent
         )
-        return is_near and policy.eviction.evicts
+        return is_near and policy.eviction is Eviction.CLOCK
 
     @property
     def pages(self) -> Pages:

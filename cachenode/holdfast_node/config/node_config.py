@@ -36,7 +36,7 @@ NODES_MAX = 64
 SHARDS_MAX = 1024
 BASE64_PREFIX = "base64:"
 
-_FIRST = {"namespaces": [{"name": DEFAULT_NAMESPACE, "eviction": "adaptive"}]}
+_FIRST = {"namespaces": [{"name": DEFAULT_NAMESPACE}]}
 """The initial namespaces of a cluster that is configured with `seeds`."""
 _CLUSTER_ID = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,62}[A-Za-z0-9])?\Z")
 

@@ -375,9 +375,9 @@ SETTINGS: tuple[Setting, ...] = (
     Setting(
         "namespaces[].eviction",
         str,
-        "clock",
-        "Eviction policy of a full shard, or `noevict` to refuse writes instead.",
-        choices=("clock", "noevict", *POLICIES),
+        "expiring",
+        "Eviction policy of a full shard. `expiring` evicts only keys with a TTL, and `noevict` none.",
+        choices=("expiring", "noevict", "clock", *POLICIES),
     ),
     Setting(
         "namespaces[].strict_ttl",

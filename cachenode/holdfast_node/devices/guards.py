@@ -1,26 +1,25 @@
-"""Checks the indexed paths of a namespace, and warns when a change would make it evict documents."""
+"""Checks the indexed paths of a namespace, and keeps a namespace with devices from evicting keys."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from holdfast._shared import indexed_paths
 from holdfast._shared.device_prefixes import DEFLATED, PLAIN
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1.placement_pb2 import CreateNamespaceRequest, Namespace, SetNamespaceRequest
 
 from holdfast_node.devices.store import ClusterStore
+from holdfast_node.limits import SCAN_ITEMS_MAX
 from holdfast_node.node.node import NodeCore
+from holdfast_node.placement import cluster
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.guards import Guards
 
-SAMPLE_KEYS, SAMPLE_S = 100, 1.0
-"""How many keys are examined for a document, and for how long at most."""
 _KEEPING: Final = (Namespace.EVICTION_UNSPECIFIED, Namespace.EVICTION_NOEVICT)
 
 
@@ -46,29 +45,45 @@ async def _set_namespace(
 ) -> Any:
     if paths := request.indexed_paths.paths:
         paths[:] = indexed_paths.checked(paths, "indexed_paths")
-    space, has_devices = core.namespaces.get(request.name), False
+    space = core.namespaces.get(request.name)
     if request.eviction not in _KEEPING and space and not space.eviction.evicts and not call.is_forwarded:
-        sampling = Call(call.caller, call.began, min(SAMPLE_S, (call.deadline - call.began) / 4))
-        rules = space.device_rules
-        has_devices = bool(rules.schema or rules.table or core.indexes.figures(request.name))
-        with suppress(HoldfastError):  # a shard that is down must not keep the setting from changing
-            has_devices = has_devices or await _has_devices(store_of(request.name, sampling))
-    response = await proceed(request, call)
-    if has_devices:
-        response.explanation += (
-            f". Warning: namespace {request.name} holds devices. While it evicts keys, it may lose their"
-            f" documents, and refuses all their calls. To go back, run `holdfast namespace set {request.name}"
-            " --noevict`"
+        await _check_no_devices(space, store_of(request.name, call))
+    return await proceed(request, call)
+
+
+async def _check_no_devices(space: cluster.Namespace, store: ClusterStore) -> None:
+    """Raises unless it is certain that the namespace has no devices."""
+    if space.device_rules.table:
+        raise _refusal(space.name, "follows a table of devices")
+    try:
+        device = await _first_device(store)
+    except HoldfastError as failure:
+        message = (
+            f"namespace {space.name} is unchanged, because its keys could not all be checked for devices,"
+            f" which eviction would lose: {failure.message}. A large namespace needs a longer timeout"
         )
-    return response
+        raise error(failure.reason, message, field="eviction") from None
+    if device is not None:
+        raise _refusal(space.name, f"holds devices, such as {device[:80].decode(errors='replace')!r}")
 
 
-async def _has_devices(store: ClusterStore) -> bool:
-    start, left = b"", SAMPLE_KEYS
-    while left > 0:
-        scan: Any = {"range": {}, "limit": left, "from": start}
+def _refusal(namespace: str, why: str) -> HoldfastError:
+    message = (
+        f"namespace {namespace} {why}, so it cannot evict keys. Keep caches in another namespace, which"
+        " `holdfast namespace create NAME` makes"
+    )
+    return error(Reason.CONDITION_FAILED, message, field="eviction")
+
+
+async def _first_device(store: ClusterStore) -> bytes | None:
+    """Returns the name of any device, or None once all keys have been examined."""
+    start = b""
+    while True:
+        scan: Any = {"range": {}, "limit": SCAN_ITEMS_MAX, "from": start}
         page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
-        if any(item.value.startswith((PLAIN, DEFLATED)) for item in page.items):
-            return True
-        start, left = page.next, left - len(page.items) if page.next else 0
-    return False
+        for item in page.items:
+            if item.value.startswith((PLAIN, DEFLATED)):
+                return item.key
+        if not page.next:
+            return None
+        start = page.next

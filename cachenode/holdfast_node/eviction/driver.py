@@ -237,7 +237,7 @@ class EvictionDriver:
         evictor, shard = self._evictor, self._shard
         if evictor is None and not shard.eviction_policy:
             return
-        if evictor is not None and evictor.name == shard.eviction_policy and now < self._review_at:
+        if evictor is not None and self._is_current(evictor) and now < self._review_at:
             return
         if shard.state.sealed is not None:  # the Seal may be lifted
             self._adopt_at = _NEVER
@@ -245,13 +245,17 @@ class EvictionDriver:
         if not (self._has_own_policy() and self._is_near_budget(1 if evictor is None else 3)):
             self._set_evictor(None)
             return
-        if evictor is None or evictor.name != shard.eviction_policy or evictor.policy.is_worn_out:
+        if evictor is None or not self._is_current(evictor) or evictor.policy.is_worn_out:
             evictor = Evictor(shard.eviction_policy, shard.state)
             self._set_evictor(evictor)
         if now >= self._adopt_at or self._adopt_at == _NEVER:
             pause = min(max(ADOPT_PAUSE_MIN, 2 * (now - self._adopt_at)), ADOPT_PAUSE_MAX)
             self._adopt_at = now + pause if self._guarded(evictor, evictor.adopt) else _NEVER
         self._review_at = now + REVIEW_EVERY if self._adopt_at == _NEVER else now
+
+    def _is_current(self, evictor: Evictor) -> bool:
+        shard = self._shard
+        return evictor.name == shard.eviction_policy and evictor.eviction is shard.state.policy.eviction
 
     def evict(self, now: float) -> None:
         """Proposes an entry that evicts keys without a write.

@@ -10,6 +10,7 @@ Invariants:
   no revision, because no write lies between the choice and the entry. Keys that the entry compares or touches
   are not victims either.
 - A write gets no victims if it is late, is too large or has a failing condition, or if that is uncertain.
+- The policy knows only the keys that may be evicted.
 - A victim that its entry has not evicted returns to the policy.
 - No call takes time in proportion to the number of keys in the shard.
 
@@ -24,7 +25,7 @@ from typing import NamedTuple
 from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import Victims
 from holdfast_node.cache.keyspace.event_log import Change
-from holdfast_node.cache.keyspace.record import HEADER, RECORD_OVERHEAD, counted_bytes
+from holdfast_node.cache.keyspace.record import HEADER, RECORD_OVERHEAD, counted_bytes, has_deadline
 from holdfast_node.cache.op import COMPARE_AND_SET, GET, INCREMENT, NO_REVISION, PUT, TOUCH, Op
 from holdfast_node.cache.state import State
 from holdfast_node.eviction.policies import POLICIES
@@ -84,11 +85,13 @@ class Evictor:
     """Keeps an eviction policy in step with a shard's state, and chooses victims with it.
 
     Attributes:
+        eviction: The state's rule for which keys may be evicted. If it changes, the evictor must be replaced.
         overwritten: The keys that were written again. The owner passes samples of them to the policy.
     """
 
     def __init__(self, name: str, state: State) -> None:
         self.name = name
+        self.eviction = state.policy.eviction
         self.policy = POLICIES[name]()
         self.overwritten: list[bytes] = []
         self._state = state
@@ -114,16 +117,19 @@ class Evictor:
     def adopt(self) -> bool:
         """Introduces some of the shard's keys to the policy. Returns False once the policy knows them all."""
         state, policy = self._state, self.policy
+        evictable = state.key_count - state.kept().keys
         if self._next_adopted is None:
             # A restore stores keys without events, and keys with equal hashes count as one.
-            if (len(policy) + len(self._leaving)) * 65 >= state.key_count * 64:
+            if (len(policy) + len(self._leaving)) * 65 >= evictable * 64:
                 return False
             self._next_adopted = b""
+        if self.eviction.keeps:
+            self._next_adopted = state.pages.skip_permanent(self._next_adopted)
         keys, records = state.pages.first_items(self._next_adopted, b"", _ADOPTED_KEYS + 1)
         self._next_adopted = keys.pop() if len(keys) > _ADOPTED_KEYS else None
         for key, record in zip(keys, records, strict=False):
-            if key not in self._leaving:
-                age = (state.revision - HEADER.unpack_from(record)[1]) / state.key_count
+            if key not in self._leaving and state.may_evict(record):
+                age = (state.revision - HEADER.unpack_from(record)[1]) / max(1, evictable)
                 policy.adopt(key, counted_bytes(key, record), age)
         return self._next_adopted is not None
 
@@ -131,12 +137,18 @@ class Evictor:
         """Tells the eviction policy which keys a log entry has added, changed or removed."""
         policy, overwritten, leaving = self.policy, self.overwritten, self._leaving
         self._overwrites += len(changes)
+        keeps = self.eviction.keeps
         for change in changes:
             key, record, previous = change[1], change[3], change[4]
-            if record is None:
+            if keeps and record is not None and not has_deadline(record):
+                if previous is None or len(record) != len(previous):
+                    self._overwrites = 0
+                if previous is not None and has_deadline(previous):
+                    policy.remove(key)
+            elif record is None:
                 if key not in leaving:  # the policy has forgotten its victims
                     policy.remove(key)
-            elif previous is None:
+            elif previous is None or (keeps and not has_deadline(previous)):
                 policy.add(key, len(key) + len(record) + RECORD_OVERHEAD)
                 self._overwrites = 0
             else:
@@ -160,7 +172,7 @@ class Evictor:
     def settle(self, choice: Choice) -> None:
         """Stops counting an entry's writes and victims as in flight, once it is applied or has failed.
 
-        Victims that still exist return to the policy.
+        Victims that still exist and may be evicted return to the policy.
         """
         self._more_bytes -= choice.more_bytes
         self._more_keys -= choice.more_keys
@@ -172,9 +184,9 @@ class Evictor:
             self._writing.clear()
         if victims := [*choice.victims.before, *choice.victims.after]:
             self._leaving.difference_update(victims)
-            for key, size in zip(victims, self._state.sizes_of(victims), strict=True):
-                if size:
-                    self.policy.add(key, size)
+            for key, record in zip(victims, self._state.pages.get_all(victims), strict=True):
+                if record is not None and self._state.may_evict(record):
+                    self.policy.add(key, counted_bytes(key, record))
         if self.policy.evicts_new_keys:
             for key, size in zip(choice.written, self._state.sizes_of(choice.written), strict=True):
                 if not size and key not in self._writing:
@@ -198,10 +210,14 @@ class Evictor:
                     named += op.keys()
                     self._record_reads_of(op)
                     sizes.update(self._expected_of(op, sizes))
-        budget_bytes = self._state.policy.budget_bytes
-        if max(sizes.values(), default=0) > budget_bytes:
-            sizes = {key: size for key, size in sizes.items() if size <= budget_bytes}
+        room_bytes = self._room_bytes()
+        if max(sizes.values(), default=0) > room_bytes:
+            sizes = {key: size for key, size in sizes.items() if size <= room_bytes}
         return sizes, named
+
+    def _room_bytes(self) -> int:
+        """Returns the most room that eviction can make."""
+        return self._state.policy.budget_bytes - self._state.kept().bytes
 
     def _record_reads_of(self, op: Op) -> None:
         """Tells the policy which keys a write reads.
@@ -222,7 +238,7 @@ class Evictor:
             return {}  # the state cannot predict whether its conditions will hold
         steps = [step for step in self._state.expected_steps(op) if step.kind in _STORING]
         sizes = {step.key: len(step.key) + len(step.value) + _OVERHEAD for step in steps}
-        is_too_large = sum(sizes.values()) > policy.budget_bytes or len(sizes) > policy.limit.keys > 0
+        is_too_large = sum(sizes.values()) > self._room_bytes() or len(sizes) > policy.limit.keys > 0
         return {} if is_too_large else sizes
 
     def _expects_overwrites(self, total_bytes: int) -> bool:

@@ -369,9 +369,8 @@ def _time_of(age: float) -> int:
     return max(2, _START - 2 - 2 * int(age * _TICKS))
 
 
-DEFAULT: Final = "adaptive"
 POLICIES: Final[dict[str, type[Lru]]] = {
-    DEFAULT: Adaptive,
+    "adaptive": Adaptive,
     "lru": Lru,
     "lfu": Lfu,
     "slru": Slru,

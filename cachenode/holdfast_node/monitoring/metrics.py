@@ -137,6 +137,18 @@ METRICS: tuple[MetricSpec, ...] = (
         "holdfast_namespace_bytes", "gauge", ("namespace",), "Bytes of the shards that this node leads."
     ),
     MetricSpec(
+        "holdfast_namespace_kept_keys",
+        "gauge",
+        ("namespace",),
+        "The part of holdfast_namespace_keys that cannot be evicted.",
+    ),
+    MetricSpec(
+        "holdfast_namespace_kept_bytes",
+        "gauge",
+        ("namespace",),
+        "The part of holdfast_namespace_bytes that cannot be evicted.",
+    ),
+    MetricSpec(
         "holdfast_namespace_memory_bytes",
         "gauge",
         ("namespace",),
@@ -221,6 +233,12 @@ METRICS: tuple[MetricSpec, ...] = (
         "gauge",
         ("shard",),
         "Bytes of the shard, each key counted as key + value + 64.",
+    ),
+    MetricSpec(
+        "holdfast_shard_kept_bytes",
+        "gauge",
+        ("shard",),
+        "The part of holdfast_shard_bytes that cannot be evicted. At the budget, writes are refused.",
     ),
     MetricSpec("holdfast_shard_budget_bytes", "gauge", ("shard",), "Maximum size of the shard."),
     MetricSpec(
@@ -540,7 +558,7 @@ _LABELLED = (
     *("node_info", "node_cordoned"),
     *("peer_connected", "replicas_compared_timestamp_seconds", "replica_differs_at_index"),
     *("namespace_keys", "namespace_bytes", "namespace_budget_bytes", "namespace_watches"),
-    *("namespace_memory_bytes", "namespace_index_bytes"),
+    *("namespace_memory_bytes", "namespace_index_bytes", "namespace_kept_keys", "namespace_kept_bytes"),
     *("queue_keys", "queue_bytes", "queue_refused_keys", "queue_oldest_seconds", "queue_fullness"),
     *("queue_uncopied_keys", "namespace_shards", "namespace_led_shards", "jobs_running"),
     *("mirror_age_seconds", "namespace_evicts", "namespace_limit", "job_unheld", "rollout_aborted"),

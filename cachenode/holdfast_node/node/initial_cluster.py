@@ -13,7 +13,9 @@ from holdfast.shardmap import ShardMap
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.config import Config, first_map, placement_nodes
 from holdfast_node.config.first_map import addresses_to_spread_over
+from holdfast_node.config.node_config import NamespaceConfig
 from holdfast_node.eviction.policies import POLICIES
+from holdfast_node.feature_levels import SAFE_DEFAULTS_LEVEL
 from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.placement.cluster import PLACEMENT_GROUP, Namespace, Node, StoredShard
 from holdfast_node.placement.commands import Bootstrap
@@ -48,35 +50,32 @@ def of_config(config: Config, level: int, incarnation: int) -> InitialCluster:
     if config.join:
         return InitialCluster(ClusterMetadata(ShardMap(0, ()), (), ()), None)
     nodes = tuple(NodeMetadata(entry.id, entry.address, entry.http, entry.zone) for entry in config.nodes)
-    spaces = tuple(space._replace(replicas=0, unit_separator=b"") for space in _namespaces(config))
-    metadata = ClusterMetadata(first_map(config), nodes, placement_nodes(config), spaces, PLACEMENT_GROUP)
-    first = bootstrap(config)._replace(
-        level=level,
+    first = bootstrap(config, level)._replace(
         incarnation=incarnation,
         awaits_restore=config.restore,
         has_rights=config.bootstraps_with_access_control,
     )
+    spaces = tuple(space._replace(replicas=0, unit_separator=b"") for space in first.namespaces)
+    metadata = ClusterMetadata(first_map(config), nodes, placement_nodes(config), spaces, PLACEMENT_GROUP)
     return InitialCluster(metadata, first)
 
 
-def _namespaces(config: Config) -> tuple[Namespace, ...]:
-    return tuple(
-        Namespace(
-            entry.name,
-            entry.budget_bytes,
-            Eviction.NOEVICT if entry.eviction == "noevict" else Eviction.CLOCK,
-            entry.strict_ttl,
-            limits=entry.limits,
-            eviction_policy=entry.eviction if entry.eviction in POLICIES else "",
-            home=1,  # the incarnation makes it unique across clusters
-            leases=entry.leases,
-            device_rules=DeviceRules(is_adopted=entry.eviction == "noevict"),
-        )
-        for entry in config.namespaces
+def _namespace(entry: NamespaceConfig, level: int) -> Namespace:
+    space = Namespace(
+        entry.name,
+        entry.budget_bytes,
+        Eviction.NOEVICT if entry.eviction == "noevict" else Eviction.CLOCK,
+        entry.strict_ttl,
+        limits=entry.limits,
+        eviction_policy=entry.eviction if entry.eviction in POLICIES else "",
+        home=1,  # the incarnation makes it unique across clusters
+        leases=entry.leases,
+        device_rules=DeviceRules(is_adopted=entry.eviction == "noevict"),
     )
+    return space.expiring() if entry.eviction == "expiring" and level >= SAFE_DEFAULTS_LEVEL else space
 
 
-def bootstrap(config: Config) -> Bootstrap:
+def bootstrap(config: Config, level: int = 0) -> Bootstrap:
     """Builds the first command of the placement group."""
     shards = tuple(
         StoredShard(
@@ -92,7 +91,8 @@ def bootstrap(config: Config) -> Bootstrap:
     )
     return Bootstrap(
         nodes=tuple(Node(entry.id, entry.address, entry.http, entry.zone) for entry in config.nodes),
-        namespaces=_namespaces(config),
+        namespaces=tuple(_namespace(entry, level) for entry in config.namespaces),
         shards=shards,
         replicas=placement_nodes(config),
+        level=level,
     )

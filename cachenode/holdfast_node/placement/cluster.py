@@ -17,9 +17,10 @@ from typing import NamedTuple
 from holdfast._shared.device_rules import NO_RULES, DeviceRules
 from holdfast._shared.hosts import host_of
 from holdfast.errors import Reason
+from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.units import Units
 
-from holdfast_node.cache.policy import NO_MIRROR, Consumer, Eviction, Mirror
+from holdfast_node.cache.policy import EXPIRING_POLICY, NO_MIRROR, Consumer, Eviction, Mirror
 from holdfast_node.limits import BUDGET_BYTES_DEFAULT, MIB
 from holdfast_node.namespace_limits import NO_LIMITS, Limits
 
@@ -146,7 +147,21 @@ class Namespace(NamedTuple):
     @property
     def eviction_name(self) -> str:
         """The name of the eviction policy, as the command line and the configuration spell it."""
+        if self.eviction is Eviction.EXPIRING:
+            return "expiring"
         return (self.eviction_policy or "clock") if self.eviction.evicts else "noevict"
+
+    def expiring(self) -> Namespace:
+        """Returns the namespace with the default rule for eviction, which spares the keys without a TTL."""
+        return self._replace(eviction=Eviction.EXPIRING, eviction_policy=EXPIRING_POLICY)
+
+    def with_safe_default(self) -> Namespace:
+        """Returns the namespace as it is from `SAFE_DEFAULTS_LEVEL` on, if it was stored below that level.
+
+        Nobody has chosen `clock` or `adaptive` for the namespace `default`, since clusters began with them.
+        """
+        is_unchosen = self.name == DEFAULT_NAMESPACE and self.eviction_name in ("clock", "adaptive")
+        return self.expiring() if is_unchosen else self
 
     @property
     def suits_plain_documents(self) -> bool:

@@ -241,6 +241,7 @@ def level_needed(command: Command) -> int:
     if isinstance(command, CreateNamespace):
         space = command.namespace
         return max(
+            feature_levels.SAFE_DEFAULTS_LEVEL if space.eviction is Eviction.EXPIRING else 0,
             feature_levels.LEASES_LEVEL if space.leases else 0,
             feature_levels.PAGES_LEVEL if space.uncompressed else 0,
             feature_levels.RULES_LEVEL if any(space.device_rules) else 0,
@@ -254,6 +255,7 @@ def level_needed(command: Command) -> int:
     if not isinstance(command, SetNamespace):
         return 0
     return max(
+        feature_levels.SAFE_DEFAULTS_LEVEL if command.eviction is Eviction.EXPIRING else 0,
         feature_levels.QUEUES_LEVEL if command.set_consumer or command.drop_consumer else 0,
         feature_levels.MIRRORS_LEVEL if command.mirror is not None else 0,
         feature_levels.LIMITS_LEVEL if command.limits else 0,

@@ -60,6 +60,7 @@ class ReplicaReport(NamedTuple):
     queues: tuple[QueueStats, ...] = ()
     confirmed_epoch: int = 0
     memory_bytes: int = 0
+    kept_bytes: int = 0
 
 
 class SliceReport(NamedTuple):
@@ -75,6 +76,7 @@ class SliceReport(NamedTuple):
     wanted: int = 0
     needed: int = 0
     ticket: int = 0
+    kept: int = 0
 
 
 class CopyReport(NamedTuple):

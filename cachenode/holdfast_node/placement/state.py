@@ -18,6 +18,7 @@ from holdfast.token import FIRST_INCARNATION
 
 from holdfast_node.access.table import FIRST_PERMISSIONS, awaiting_restore
 from holdfast_node.cache.seal import Abort, Seal
+from holdfast_node.feature_levels import SAFE_DEFAULTS_LEVEL
 from holdfast_node.placement import group_handover, namespaces, nodes, plans
 from holdfast_node.placement.cluster import REPLICAS_DEFAULT, Refusal, ids
 from holdfast_node.placement.commands import (
@@ -190,6 +191,10 @@ def _raise_level(content: Content, c: RaiseLevel) -> Result:
     if missing:
         return Refusal(
             Reason.CONDITION_FAILED, f"nodes {ids(missing)} have joined in the meantime: finalize again"
+        )
+    if content.level < SAFE_DEFAULTS_LEVEL <= c.level:
+        content.namespaces.update(
+            {name: each.with_safe_default() for name, each in content.namespaces.items()}
         )
     content.level = c.level
     content.incarnation = content.incarnation or FIRST_INCARNATION

@@ -15,8 +15,8 @@ class ShardFootprints(NamedTuple):
 
     Attributes:
         members: The nodes that hold the shard.
-        memory, disk: The footprint of the keys, followed by that of the queues if they count separately.
-            Queues are never evicted.
+        memory, disk: The footprints of what may be evicted, and of what is kept. Queues are always kept.
+        keys_disk_bytes: The disk space of the keys, whether they are kept or not.
         replica: How well this replica is packed.
         unpacked_kept_bytes: The memory that the non-evictable data would take if neither packed nor
             compressed.
@@ -25,34 +25,45 @@ class ShardFootprints(NamedTuple):
     members: Sequence[int]
     memory: list[Footprint]
     disk: list[Footprint]
+    keys_disk_bytes: int
     history_bytes: int
     replica: ReplicaMemory
     unpacked_kept_bytes: int
 
     @property
     def keys_memory_bytes(self) -> int:
-        return self.memory[0].size_bytes
-
-    @property
-    def keys_disk_bytes(self) -> int:
-        return self.disk[0].size_bytes
+        return self.replica.memory_bytes
 
 
 def footprints_of(shard: Shard) -> ShardFootprints:
     """Measures the shard's current memory and disk use."""
     state = shard.state
     sizes = state.sizes
-    evicts = state.policy.eviction.evicts
-    queues_memory_bytes = sizes.queues_memory_bytes
-    queues_disk_bytes = sizes.queues_disk_bytes if evicts else 0
-    memory = [Footprint(sizes.memory_bytes - queues_memory_bytes, evicts, shard.entry.namespace)]
-    disk = [Footprint(sizes.disk_bytes - queues_disk_bytes, evicts)]
-    if queues_memory_bytes:
-        memory.append(Footprint(queues_memory_bytes, False))
-    if queues_disk_bytes:
-        disk.append(Footprint(queues_disk_bytes, False))
+    queues_memory_bytes, queues_disk_bytes = sizes.queues_memory_bytes, sizes.queues_disk_bytes
+    keys_memory_bytes = sizes.memory_bytes - queues_memory_bytes
+    keys_disk_bytes = sizes.disk_bytes - queues_disk_bytes
     position = shard.entry.group, shard.group.applied_index
     is_compressed = state.pages.compressed_count > 0
-    replica = ReplicaMemory(*position, state.byte_count, memory[0].size_bytes, is_compressed)
-    unpacked_bytes = queues_memory_bytes if evicts else sizes.unpacked_bytes
-    return ShardFootprints(shard.group.members, memory, disk, sizes.history_bytes, replica, unpacked_bytes)
+    return ShardFootprints(
+        shard.group.members,
+        _parts(shard, keys_memory_bytes, queues_memory_bytes),
+        _parts(shard, keys_disk_bytes, queues_disk_bytes),
+        keys_disk_bytes,
+        sizes.history_bytes,
+        ReplicaMemory(*position, state.byte_count, keys_memory_bytes, is_compressed),
+        max(queues_memory_bytes, round(sizes.kept_share * sizes.unpacked_bytes)),
+    )
+
+
+def _parts(shard: Shard, keys_bytes: int, queues_bytes: int) -> list[Footprint]:
+    """Divides the size of a shard into what may be evicted and what is kept.
+
+    Both kinds of keys are assumed to compress equally well.
+    """
+    kept_bytes = round(shard.state.sizes.kept_share * keys_bytes)
+    parts = []
+    if shard.state.policy.eviction.evicts:
+        parts.append(Footprint(keys_bytes - kept_bytes, True, shard.entry.namespace))
+    if kept_bytes or queues_bytes:
+        parts.append(Footprint(kept_bytes + queues_bytes, False, shard.entry.namespace))
+    return parts

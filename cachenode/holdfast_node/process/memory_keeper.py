@@ -225,10 +225,10 @@ class MemoryKeeper:
             return report
         shards, kept_bytes = self._core.local_replicas.shards, report.kept_bytes
         for replica in report.replicas:
-            if (shard := shards.get(replica.group)) and not shard.state.policy.eviction.evicts:
+            if (shard := shards.get(replica.group)) and (share := shard.state.sizes.kept_share):
                 logged_bytes = self._driver.groups[replica.group].journal.bytes_after(replica.applied)
                 most_bytes = max(0, shard.state.sizes.unpacked_bytes - replica.memory_bytes)
-                kept_bytes += min(logged_bytes, most_bytes)
+                kept_bytes += round(share * min(logged_bytes, most_bytes))
         # A node that lags is not called full before the reserve for overwrites would be used up too.
         is_full = report.is_full or kept_bytes >= division.OVERWRITES_SHARE * report.keys_bytes_max
         return report._replace(is_full=is_full, kept_bytes=kept_bytes)

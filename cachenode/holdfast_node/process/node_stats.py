@@ -540,6 +540,8 @@ class NodeStats:
                 continue
             yield "namespace_keys", (name,), sum(state.key_count for state in led[name])
             yield "namespace_bytes", (name,), sum(state.byte_count for state in led[name])
+            yield "namespace_kept_keys", (name,), sum(state.kept().keys for state in led[name])
+            yield "namespace_kept_bytes", (name,), sum(state.kept().bytes for state in led[name])
             yield "namespace_memory_bytes", (name,), sum(state.sizes.memory_bytes for state in led[name])
             yield "namespace_budget_bytes", (name,), sum(state.policy.budget_bytes for state in led[name])
             for consumer in space.consumers:
@@ -563,6 +565,7 @@ def _stats(figures: ShardStats) -> dict[str, float | None]:
     return {
         "keys": stats["keys"],
         "bytes": stats["bytes"],
+        "kept_bytes": figures.kept.bytes,
         "budget_bytes": figures.policy.limit.bytes or figures.policy.budget_bytes,
         "evicts": float(figures.policy.eviction != Eviction.NOEVICT),
         "revision": figures.revision,

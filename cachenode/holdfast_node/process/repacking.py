@@ -118,7 +118,7 @@ class Repacking:
         A cache is always full and makes room by itself, so its thresholds stay high.
         """
         memory = self._core.agent.memory
-        if shard.state.policy.eviction.evicts or not memory.limit_bytes:
+        if 2 * shard.state.sizes.kept_share < 1 or not memory.limit_bytes:
             return when_empty
         free_share = 1 - memory.kept_bytes / (KEPT_SHARE * memory.keys_bytes_max)
         return min(when_empty, max(when_full, 2 * free_share * when_empty))

@@ -48,18 +48,18 @@ def bound_of(shard: Shard, reports: Reports, shard_count: int) -> MemoryBound:
     state, before, group = shard.state, shard.memory_bound, shard.entry.group
     full = next(iter([each for each in reports if each[1].is_full]), None)
     budget, why, is_by_disk = None, "", False
-    if state.policy.eviction.evicts:
+    eviction, is_full = state.policy.eviction, False
+    if eviction.evicts:
         budgets = _cache_budgets(shard, reports)
         node, report = reports[budgets.index(least := min(budgets))]
         budget = _steady(max(1, least), state.byte_count, before.budget_bytes)
         why = "" if budget is None else report.shortage(node)
         is_by_disk = budget is not None and isinstance(report, DiskReport)
-    elif full is not None:
+    if eviction.keeps and full is not None:
         node, report = full
-        small = int(report.keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
-        # The leader keeps its bound, so that space freed by deletes can be reused immediately.
-        budget = (before.budget_bytes if shard.is_leader else None) or max(state.byte_count, small, 1)
-        why = report.shortage(node)
+        frozen = _frozen_budget(shard, report, shard_count)
+        budget, why, is_full = min(budget or frozen, frozen), report.shortage(node), True
+        is_by_disk = isinstance(report, DiskReport)
     history = min([report.history_bytes_max for _, report in reports])
     return MemoryBound(
         budget,
@@ -68,8 +68,21 @@ def bound_of(shard: Shard, reports: Reports, shard_count: int) -> MemoryBound:
         why,
         _queue_bound(shard, full[1] if full else None, shard_count),
         is_by_disk=is_by_disk,
-        why_no_overwrites="" if state.policy.eviction.evicts else _why_no_overwrites(group, reports),
+        why_no_overwrites=_why_no_overwrites(group, reports) if eviction.keeps else "",
+        is_full=is_full,
     )
+
+
+def _frozen_budget(shard: Shard, full: MemoryReport | DiskReport, shard_count: int) -> int:
+    """Returns the budget that stops a shard from growing on a full node.
+
+    The leader keeps its earlier one, so that space freed by deletes can be reused immediately.
+    """
+    before = shard.memory_bound
+    if shard.is_leader and before.is_full and before.budget_bytes:
+        return before.budget_bytes
+    small = int(full.keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
+    return max(shard.state.byte_count, small, 1)
 
 
 def _why_no_overwrites(group: int, reports: Reports) -> str:
@@ -90,7 +103,10 @@ def _why_no_overwrites(group: int, reports: Reports) -> str:
 
 
 def _cache_budgets(shard: Shard, reports: Reports) -> list[int]:
-    """Returns the largest byte budget that each memory or disk report allows an evicting shard."""
+    """Returns the largest byte budget that each memory or disk report allows an evicting shard.
+
+    The reports limit only the keys that may be evicted, so the kept ones come on top.
+    """
     counted, namespace = shard.state.byte_count + 1, shard.entry.namespace
     footprints = footprints_of(shard)
 
@@ -104,7 +120,8 @@ def _cache_budgets(shard: Shard, reports: Reports) -> list[int]:
             ratio = min(ratio, (replica.counted_bytes + 1) / (replica.memory_bytes + 1))
         return int(report.cache_bound(namespace) * ratio)
 
-    return [budget(report) for _, report in reports]
+    kept_bytes = shard.state.kept().bytes
+    return [kept_bytes + budget(report) for _, report in reports]
 
 
 def _queue_bound(shard: Shard, full: MemoryReport | DiskReport | None, shard_count: int) -> int | None:

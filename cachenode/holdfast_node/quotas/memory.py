@@ -45,7 +45,7 @@ It leaves room for the overwrites of other namespaces. A cluster that serves non
 
 
 class Footprint(NamedTuple):
-    """The estimated memory of one replica's keys, and whether its namespace evicts."""
+    """The estimated memory of a part of one replica, and whether that part may be evicted."""
 
     size_bytes: int
     evicts: bool

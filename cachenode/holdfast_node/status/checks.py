@@ -19,6 +19,7 @@ from holdfast._shared.text import age_text, count_text
 from holdfast.shardmap import Shard
 from holdfast.v1 import placement_pb2 as pb
 
+from holdfast_node.cache.policy import Size
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, REPLICAS_DEFAULT, Namespace, ids, names_text
 from holdfast_node.placement.policies.node_choice import replicas_permitted
 from holdfast_node.status.cluster_view import ClusterView, DueReplicas, Report
@@ -226,21 +227,27 @@ def namespace_problems(space: pb.Namespace, shards: Sequence[Shard], view: Clust
     for limit in sorted(view.refusing_limits(name)):
         yield Problem("at-limit", f"the limit on {limit} refuses operations of {name}", namespace=name)
     yield from replica_problems(name, space.replicas, shards, view)
-    if space.eviction != space.EVICTION_NOEVICT:
-        return  # a cache is meant to be full
-    statuses = [view.shards[shard.group] for shard in shards]
-    for limit in ("bytes", "keys"):
+    kept = {shard.group: _kept(space, shard, view) for shard in shards}  # the rest is meant to be full
+    which = " for keys without a TTL" if space.eviction == space.EVICTION_EXPIRING else ""
+    for limit in Size._fields:
         allowed = getattr(space.limits, limit)
-        if (
-            allowed
-            and (share := sum(getattr(status, limit) for status in statuses) / allowed) > LIMIT_SHARE_MAX
-        ):
-            text = f"namespace {name} uses {_percent(share)} of its limit on {limit}"
+        used = sum(getattr(size, limit) for size in kept.values())
+        if allowed and used / allowed > LIMIT_SHARE_MAX:
+            text = f"namespace {name} uses {_percent(used / allowed)} of its limit on {limit}{which}"
             yield Problem("near-limit", text, namespace=name)
-    for status in statuses if space.budget_bytes else ():
-        if (share := status.bytes / space.budget_bytes) > BUDGET_SHARE_MAX:
-            text = f"shard {status.group} of {name} uses {_percent(share)} of its budget, and never evicts"
-            yield Problem("shard-full", text, group=status.group, namespace=name)
+    for group, size in kept.items() if space.budget_bytes else ():
+        if (share := size.bytes / space.budget_bytes) > BUDGET_SHARE_MAX:
+            text = f"shard {group} of {name} uses {_percent(share)} of its budget{which}, and never evicts"
+            yield Problem("shard-full", text + " them" * bool(which), group=group, namespace=name)
+
+
+def _kept(space: pb.Namespace, shard: Shard, view: ClusterView) -> Size:
+    """Returns the size of the shard's keys that cannot be evicted, as far as it is known."""
+    if space.eviction == space.EVICTION_NOEVICT:
+        status = view.shards[shard.group]
+        return Size(status.bytes, status.keys)
+    current = view.overview.current(shard) if space.eviction == space.EVICTION_EXPIRING else None
+    return Size() if current is None else Size(current.kept_bytes, current.kept_keys)
 
 
 def mirror_problems(view: ClusterView) -> Iterable[Problem]:

@@ -41,6 +41,8 @@ class _EvictionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Eviction.Val
     """Keys that were not used recently are evicted."""
     EVICTION_NOEVICT: _Eviction.ValueType  # 2
     """The write is refused OUT_OF_SPACE."""
+    EVICTION_EXPIRING: _Eviction.ValueType  # 3
+    """Level 9. Keys with a deadline are evicted. If the others leave no room, the write is refused OUT_OF_SPACE."""
 
 class Eviction(_Eviction, metaclass=_EvictionEnumTypeWrapper):
     """What happens when a write does not fit the budget."""
@@ -50,6 +52,8 @@ EVICTION_CLOCK: Eviction.ValueType  # 1
 """Keys that were not used recently are evicted."""
 EVICTION_NOEVICT: Eviction.ValueType  # 2
 """The write is refused OUT_OF_SPACE."""
+EVICTION_EXPIRING: Eviction.ValueType  # 3
+"""Level 9. Keys with a deadline are evicted. If the others leave no room, the write is refused OUT_OF_SPACE."""
 Global___Eviction: _TypeAlias = Eviction  # noqa: Y015
 
 @_typing.final

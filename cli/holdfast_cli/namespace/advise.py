@@ -55,7 +55,7 @@ def advise(options: Options, name: str) -> None:
         else min(1.0, namespace.bytes / capacity_bytes)
     )
     limit = (capacity_bytes, used) if used and setting != "budget_bytes" else ()
-    prediction = simulation.predict(samples, eviction_name(namespace), *limit)
+    prediction = simulation.predict(samples, namespace.eviction_policy, *limit)
     ratios = prediction.ratios if evicts else {}
     advice = (
         advice_of(prediction, setting, size, used)

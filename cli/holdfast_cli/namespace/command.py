@@ -93,8 +93,8 @@ _SET = """
 # Change the budget
 $ holdfast namespace set fleet --budget 512MiB
 
-# Evict the keys that were used least recently
-$ holdfast namespace set fleet --eviction lru
+# Evict the keys that were used least recently, even those without a TTL
+$ holdfast namespace set pages --eviction lru
 
 # Find and count devices by their firmware without a scan
 $ holdfast namespace set fleet --index reported/firmware
@@ -161,8 +161,10 @@ def _set_eviction(message: Namespace | SetNamespaceRequest, name: str | None, no
         raise click.UsageError("--eviction needs the name of a policy, such as lru")
     if noevict or name == "noevict":
         message.eviction = pb.Namespace.EVICTION_NOEVICT
+    elif name == "expiring":
+        message.eviction = pb.Namespace.EVICTION_EXPIRING
     elif name is not None or noevict is not None:
-        message.eviction, message.eviction_policy = pb.Namespace.EVICTION_CLOCK, name or ""
+        message.eviction, message.eviction_policy = pb.Namespace.EVICTION_CLOCK, name or "default"
 
 
 def _set_indexed_paths(message: Namespace | SetNamespaceRequest, paths: tuple[str, ...]) -> None:
@@ -261,7 +263,7 @@ def _one_byte(_ctx: click.Context, _parameter: click.Parameter, value: str | Non
 
 
 SHARD_START_S = 0.03
-"""The extra default timeout per new shard, because with --noevict the node waits for them all."""
+"""The extra default timeout per new shard, because the node waits for them all."""
 
 BUDGET = click.option(
     "--budget",
@@ -287,8 +289,8 @@ INDEX = click.option(
 )  # fmt: skip
 EVICTION = click.option(
     "--eviction", metavar="POLICY",
-    help="Eviction policy of a full shard: adaptive, lru, lfu, slru, lru-k, fifo, random or clock. A new"
-    " namespace uses adaptive.",
+    help="Eviction policy of a full shard. A new namespace uses expiring, which evicts only keys with a TTL."
+    " These evict any key: adaptive, lru, lfu, slru, lru-k, fifo, random and clock.",
 )  # fmt: skip
 
 
@@ -391,7 +393,10 @@ def _creation_request(
 @limit_options
 @BUDGET
 @EVICTION
-@click.option("--noevict/--evict", default=None, help="Whether a full shard refuses writes or evicts keys.")
+@click.option(
+    "--noevict/--evict", default=None,
+    help="Whether a full shard refuses writes, or first evicts keys that have a TTL.",
+)  # fmt: skip
 @click.option(
     "--strict-ttl/--no-strict-ttl", default=None, help="Whether an expired key must never be returned."
 )

@@ -303,10 +303,13 @@ type Namespace_Eviction int32
 
 const (
 	Namespace_EVICTION_UNSPECIFIED Namespace_Eviction = 0
-	// A full shard evicts keys, using `eviction_policy` or else CLOCK.
+	// A full shard evicts any keys, using `eviction_policy` or else CLOCK.
 	Namespace_EVICTION_CLOCK Namespace_Eviction = 1
 	// A full shard refuses writes.
 	Namespace_EVICTION_NOEVICT Namespace_Eviction = 2
+	// A full shard evicts only keys that have a TTL, in the order of the policy "adaptive". If the other keys leave no
+	// room, it refuses writes. Needs feature level 9.
+	Namespace_EVICTION_EXPIRING Namespace_Eviction = 3
 )
 
 // Enum value maps for Namespace_Eviction.
@@ -315,11 +318,13 @@ var (
 		0: "EVICTION_UNSPECIFIED",
 		1: "EVICTION_CLOCK",
 		2: "EVICTION_NOEVICT",
+		3: "EVICTION_EXPIRING",
 	}
 	Namespace_Eviction_value = map[string]int32{
 		"EVICTION_UNSPECIFIED": 0,
 		"EVICTION_CLOCK":       1,
 		"EVICTION_NOEVICT":     2,
+		"EVICTION_EXPIRING":    3,
 	}
 )
 
@@ -1256,7 +1261,10 @@ type ReplicaStatus struct {
 	Evicted uint64 `protobuf:"varint,15,opt,name=evicted,proto3" json:"evicted,omitempty"`
 	// True while the replica is still applying its log after a start or an election, so it may have far fewer keys than
 	// its shard.
-	IsCatchingUp  bool `protobuf:"varint,16,opt,name=is_catching_up,json=isCatchingUp,proto3" json:"is_catching_up,omitempty"`
+	IsCatchingUp bool `protobuf:"varint,16,opt,name=is_catching_up,json=isCatchingUp,proto3" json:"is_catching_up,omitempty"`
+	// The parts of `keys` and `bytes` that cannot be evicted.
+	KeptKeys      uint64 `protobuf:"varint,17,opt,name=kept_keys,json=keptKeys,proto3" json:"kept_keys,omitempty"`
+	KeptBytes     uint64 `protobuf:"varint,18,opt,name=kept_bytes,json=keptBytes,proto3" json:"kept_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1401,6 +1409,20 @@ func (x *ReplicaStatus) GetIsCatchingUp() bool {
 		return x.IsCatchingUp
 	}
 	return false
+}
+
+func (x *ReplicaStatus) GetKeptKeys() uint64 {
+	if x != nil {
+		return x.KeptKeys
+	}
+	return 0
+}
+
+func (x *ReplicaStatus) GetKeptBytes() uint64 {
+	if x != nil {
+		return x.KeptBytes
+	}
+	return 0
 }
 
 type ListHotKeysRequest struct {
@@ -4184,7 +4206,7 @@ type Namespace struct {
 	// The memory budget of each shard, in bytes. Each key counts as len(key) + len(value) + 64. If 0, the default is
 	// used.
 	BudgetBytes uint64 `protobuf:"varint,2,opt,name=budget_bytes,json=budgetBytes,proto3" json:"budget_bytes,omitempty"`
-	// What a full shard does. Default: CLOCK.
+	// What a full shard does. Default: CLOCK if `eviction_policy` names a policy, and otherwise EXPIRING.
 	Eviction Namespace_Eviction `protobuf:"varint,3,opt,name=eviction,proto3,enum=holdfast.v1.Namespace_Eviction" json:"eviction,omitempty"`
 	// If true, a read never returns a key that has expired according to the answering replica's clock.
 	StrictTtl bool `protobuf:"varint,4,opt,name=strict_ttl,json=strictTtl,proto3" json:"strict_ttl,omitempty"`
@@ -4209,8 +4231,8 @@ type Namespace struct {
 	// The namespace's quotas and rate limits. Absent if it has none.
 	Limits *NamespaceLimits `protobuf:"bytes,13,opt,name=limits,proto3" json:"limits,omitempty"`
 	// Which keys a full shard evicts: adaptive, lru, lfu, slru, lru-k, fifo or random. If empty, CLOCK is used. A request
-	// can also pass "clock", or "default" for adaptive. While `eviction` is NOEVICT, the setting is kept but has no
-	// effect.
+	// can also pass "clock", or "default" for EVICTION_EXPIRING. While `eviction` is NOEVICT, the setting is kept but has
+	// no effect.
 	EvictionPolicy string `protobuf:"bytes,20,opt,name=eviction_policy,json=evictionPolicy,proto3" json:"eviction_policy,omitempty"`
 	// Output only: the consumers of the namespace's changes, at most 16.
 	Consumers []*Consumer `protobuf:"bytes,21,rep,name=consumers,proto3" json:"consumers,omitempty"`
@@ -4627,7 +4649,7 @@ type SetNamespaceRequest struct {
 	Limits *NamespaceLimits `protobuf:"bytes,7,opt,name=limits,proto3" json:"limits,omitempty"`
 	// The limits to remove, by field name, such as "bytes".
 	DropLimits []string `protobuf:"bytes,8,rep,name=drop_limits,json=dropLimits,proto3" json:"drop_limits,omitempty"`
-	// As in Namespace. If empty, the policy is left unchanged. Setting it does not change `eviction`.
+	// As in Namespace. If empty, the policy is left unchanged. Naming one changes EXPIRING to CLOCK, but leaves NOEVICT.
 	EvictionPolicy string `protobuf:"bytes,9,opt,name=eviction_policy,json=evictionPolicy,proto3" json:"eviction_policy,omitempty"`
 	// Adds a consumer, or changes `bytes_max` of the consumer with this name. The call returns once all shards are
 	// queueing its changes. If the call fails with an unknown outcome, retry it.
@@ -6078,7 +6100,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01B\x12\n" +
 	"\x10_disk_free_bytesB\a\n" +
-	"\x05_runs\"\x83\x05\n" +
+	"\x05_runs\"\xbf\x05\n" +
 	"\rReplicaStatus\x12(\n" +
 	"\x05shard\x18\x01 \x01(\v2\x12.holdfast.v1.ShardR\x05shard\x123\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x1f.holdfast.v1.ReplicaStatus.RoleR\x04role\x12\x12\n" +
@@ -6098,7 +6120,10 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x05bytes\x18\r \x01(\x04R\x05bytes\x12'\n" +
 	"\x0fstopped_because\x18\x0e \x01(\tR\x0estoppedBecause\x12\x18\n" +
 	"\aevicted\x18\x0f \x01(\x04R\aevicted\x12$\n" +
-	"\x0eis_catching_up\x18\x10 \x01(\bR\fisCatchingUp\"f\n" +
+	"\x0eis_catching_up\x18\x10 \x01(\bR\fisCatchingUp\x12\x1b\n" +
+	"\tkept_keys\x18\x11 \x01(\x04R\bkeptKeys\x12\x1d\n" +
+	"\n" +
+	"kept_bytes\x18\x12 \x01(\x04R\tkeptBytes\"f\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rROLE_FOLLOWER\x10\x01\x12\x12\n" +
@@ -6343,7 +6368,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"]\n" +
 	"\x12RemoveNodeResponse\x12%\n" +
 	"\x04node\x18\x01 \x01(\v2\x11.holdfast.v1.NodeR\x04node\x12 \n" +
-	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"\xeb\x06\n" +
+	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"\x82\a\n" +
 	"\tNamespace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\fbudget_bytes\x18\x02 \x01(\x04R\vbudgetBytes\x12;\n" +
@@ -6369,11 +6394,12 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\funcompressed\x18\x1c \x01(\bR\funcompressed\x12!\n" +
 	"\fmemory_bytes\x18\x1d \x01(\x04R\vmemoryBytes\x12;\n" +
 	"\fdevice_rules\x18\x1e \x01(\v2\x18.holdfast.v1.DeviceRulesR\vdeviceRules\x12#\n" +
-	"\rindexed_paths\x18\x1f \x03(\tR\findexedPaths\"N\n" +
+	"\rindexed_paths\x18\x1f \x03(\tR\findexedPaths\"e\n" +
 	"\bEviction\x12\x18\n" +
 	"\x14EVICTION_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eEVICTION_CLOCK\x10\x01\x12\x14\n" +
-	"\x10EVICTION_NOEVICT\x10\x02\"\x17\n" +
+	"\x10EVICTION_NOEVICT\x10\x02\x12\x15\n" +
+	"\x11EVICTION_EXPIRING\x10\x03\"\x17\n" +
 	"\x15ListNamespacesRequest\"\x8c\x01\n" +
 	"\x16ListNamespacesResponse\x126\n" +
 	"\n" +

@@ -122,7 +122,7 @@ type PlacementClient interface {
 	// Permissions that were granted on an earlier namespace with this name are removed first, and so are its access
 	// settings. `explanation` lists them.
 	//
-	// With EVICTION_NOEVICT, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
+	// Unless it evicts any keys, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
 	// with the same setting.
 	CreateNamespace(ctx context.Context, in *CreateNamespaceRequest, opts ...grpc.CallOption) (*CreateNamespaceResponse, error)
 	// Changes the settings, limits or consumers of a namespace. Absent fields are left unchanged.
@@ -531,7 +531,7 @@ type PlacementServer interface {
 	// Permissions that were granted on an earlier namespace with this name are removed first, and so are its access
 	// settings. `explanation` lists them.
 	//
-	// With EVICTION_NOEVICT, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
+	// Unless it evicts any keys, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
 	// with the same setting.
 	CreateNamespace(context.Context, *CreateNamespaceRequest) (*CreateNamespaceResponse, error)
 	// Changes the settings, limits or consumers of a namespace. Absent fields are left unchanged.

@@ -9,7 +9,7 @@ from typing import Any
 from holdfast._shared.documents.selection import texts_of
 from holdfast._shared.indexed_paths import set_indexed_paths
 from holdfast._shared.protocol.argument_types import flag, invalid, real, text, whole, wrong_type
-from holdfast.admin._results import NOEVICT, Limits, Namespace
+from holdfast.admin._results import EXPIRING, NOEVICT, Limits, Namespace
 from holdfast.v1 import placement_pb2 as pb
 from holdfast.v1.types_pb2 import NamespaceLimits
 
@@ -69,6 +69,8 @@ def set_settings(
 def _set_eviction(message: pb.Namespace | pb.SetNamespaceRequest, eviction: str) -> None:
     if eviction == NOEVICT:
         message.eviction = pb.Namespace.EVICTION_NOEVICT
+    elif eviction == EXPIRING:
+        message.eviction = pb.Namespace.EVICTION_EXPIRING
     elif text(eviction, "eviction"):
         message.eviction, message.eviction_policy = pb.Namespace.EVICTION_CLOCK, eviction
     else:
@@ -88,6 +90,8 @@ def check_guarantees(existing: Namespace, wanted: pb.Namespace) -> None:
     units = (wanted.unit_parts, wanted.unit_separator)
     kept = {
         f"eviction={NOEVICT!r}": wanted.eviction != wanted.EVICTION_NOEVICT or existing.eviction == NOEVICT,
+        f"eviction={EXPIRING!r}": wanted.eviction != wanted.EVICTION_EXPIRING
+        or existing.eviction in (EXPIRING, NOEVICT),
         "strict_ttl=True": existing.strict_ttl or not wanted.strict_ttl,
         "compression=False": not (existing.compression and wanted.uncompressed),
         "hashed=True": existing.hashed or not wanted.hashed,

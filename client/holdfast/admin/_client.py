@@ -87,9 +87,10 @@ class AdminClient:
             name: 1 to 64 characters from a-z, 0-9, '.', '_' and '-', starting and ending with a letter or
                 digit.
             exist_ok: If the namespace already exists, return it with its current settings. The call still
-                fails if the namespace lacks a requested guarantee: `"noevict"`, `strict_ttl`,
-                `compression=False`, `hashed` or the units.
-            eviction: The eviction policy, such as `"lru"`. By default the cluster chooses its best policy.
+                fails if the namespace lacks a requested guarantee: `"noevict"`, `"expiring"`,
+                `strict_ttl`, `compression=False`, `hashed` or the units.
+            eviction: The eviction policy. The default, `"expiring"`, evicts only keys that have a TTL, and
+                refuses writes if the others fill the namespace. A policy such as `"lru"` evicts any key.
                 With `"noevict"`, which locks and devices need, a full namespace refuses writes instead.
             limits: The resources that the namespace may use. By default there are no limits.
             budget_bytes: The memory for the keys of each shard. Defaults to the cluster's setting.

@@ -10,7 +10,7 @@ from holdfast._shared.status.overview import has_ended, word
 from holdfast.shardmap import Shard
 from holdfast.v1 import placement_pb2 as pb
 
-NOEVICT = "noevict"
+NOEVICT, EXPIRING = "noevict", "expiring"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -111,15 +111,22 @@ class Plan:
     progress: str
 
 
+def eviction_name(message: pb.Namespace) -> str:
+    """Returns the name of the namespace's eviction policy, as a user would give it."""
+    if message.eviction == message.EVICTION_NOEVICT:
+        return NOEVICT
+    if message.eviction == message.EVICTION_EXPIRING:
+        return EXPIRING
+    return message.eviction_policy or "clock"
+
+
 def namespace_of(message: pb.Namespace) -> Namespace:
     """Converts a namespace message. A setting may be 0 if it has its default value."""
     is_counted = not message.uncounted_shards
     limits = {field.name: value for field, value in message.limits.ListFields()}
     return Namespace(
         name=message.name,
-        eviction=NOEVICT
-        if message.eviction == message.EVICTION_NOEVICT
-        else message.eviction_policy or "clock",
+        eviction=eviction_name(message),
         limits=Limits(**limits),
         budget_bytes=message.budget_bytes,
         replicas=message.replicas or 3,

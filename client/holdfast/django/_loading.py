@@ -22,6 +22,7 @@ from holdfast.django._values import (
     in_django_thread,
     is_django_thread_blocked,
     is_plain_data,
+    stored_ttl_ms,
     unpickled,
 )
 from holdfast.keys import VALUE_BYTES_MAX
@@ -170,7 +171,7 @@ class _Packer(Packer):
         value, data, ttl_ms = loaded
         if data is None:
             return Prepared(value, None, 0)
-        return Prepared(value, Entry(data), TTL_MS_MAX if ttl_ms is None else ttl_ms)
+        return Prepared(value, Entry(data), stored_ttl_ms(ttl_ms))
 
 
 class _Reader(Reader):

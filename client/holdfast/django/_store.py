@@ -17,7 +17,7 @@ from holdfast._shared.cached_values import CLAIM_MS, LOADING, PLACEHOLDER_MS
 from holdfast._shared.protocol.arguments import TTL_MS_MIN, Compare, Step
 from holdfast.client import Client
 from holdfast.django._options import Options
-from holdfast.django._values import MISSING, NEVER_MS, data_of
+from holdfast.django._values import MISSING, NEVER_MS, data_of, stored_ttl_ms
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason
 from holdfast.patterns._caching import caching
 from holdfast.patterns._loading.loader import bound_here
@@ -50,7 +50,7 @@ class Store:
         return await caller.read(key, bound_here(self.bound_ms), self.limit_s)
 
     async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
-        put = partial(caching(cluster.client).put, key, data, ttl_ms=ttl_ms)
+        put = partial(caching(cluster.client).put, key, data, ttl_ms=stored_ttl_ms(ttl_ms))
         return (
             await cluster.write(self.prefix, key, put, self.limit_s, wait_policy=self.wait_policy) is not None
         )
@@ -121,7 +121,7 @@ class Store:
         """
 
         async def update() -> bool:
-            ttl_ms = max(seen.ttl_ms, TTL_MS_MIN) if seen.ttl_ms else None
+            ttl_ms = max(stored_ttl_ms(seen.ttl_ms or None), TTL_MS_MIN)
             try:
                 await caching(cluster.client).compare_and_set(key, seen.revision, data, ttl_ms=ttl_ms)
             except ConditionFailedError:
@@ -136,7 +136,7 @@ class Store:
                 if ttl_ms is None and not 0 < seen.ttl_ms <= NEVER_MS:
                     break  # as in Redis: there is no timeout to remove
                 is_same = Compare.revision(key, seen.revision)
-                if await cluster.client.txn([is_same], [Step.touch(key, ttl_ms=ttl_ms)]):
+                if await cluster.client.txn([is_same], [Step.touch(key, ttl_ms=stored_ttl_ms(ttl_ms))]):
                     return True
             return False
 
@@ -161,7 +161,7 @@ class Store:
 
         Otherwise it deletes the key, because either value may be the newer one.
         """
-        put = partial(caching(cluster.client).compare_and_set, key, mark, data, ttl_ms=ttl_ms)
+        put = partial(caching(cluster.client).compare_and_set, key, mark, data, ttl_ms=stored_ttl_ms(ttl_ms))
         try:
             await cluster.write(self.prefix, key, put, self.limit_s, wait_policy=self.wait_policy)
         except ConditionFailedError:
@@ -225,6 +225,7 @@ async def put_if(
     client: Client, key: bytes, data: bytes, ttl_ms: int | None, may_replace: Callable[[Reading], bool]
 ) -> int:
     """Stores `data` and returns the new revision, or returns 0 if `may_replace` rejects the current value."""
+    ttl_ms = stored_ttl_ms(ttl_ms)
     while may_replace(seen := await latest(client, key)):
         try:
             return (await caching(client).compare_and_set(key, seen.revision, data, ttl_ms=ttl_ms)).revision

@@ -65,6 +65,11 @@ def lifetime_ms(timeout: float | timedelta | None) -> int | None:
     return None if ms > NEVER_MS else max(TTL_MS_MIN, round(ms))
 
 
+def stored_ttl_ms(ttl_ms: int | None) -> int:
+    """Returns the TTL to store. No expiry becomes the longest TTL, so that the key can be evicted."""
+    return TTL_MS_MAX if ttl_ms is None else ttl_ms
+
+
 def dumps(value: Any, key: bytes) -> bytes | None:
     """Serializes a value, or returns None if it is too large. Pickling errors propagate."""
     if type(value) is int and value in INT64:

@@ -656,6 +656,8 @@ class ReplicaStatus(_message.Message):
     STOPPED_BECAUSE_FIELD_NUMBER: _builtins.int
     EVICTED_FIELD_NUMBER: _builtins.int
     IS_CATCHING_UP_FIELD_NUMBER: _builtins.int
+    KEPT_KEYS_FIELD_NUMBER: _builtins.int
+    KEPT_BYTES_FIELD_NUMBER: _builtins.int
     role: Global___ReplicaStatus.Role.ValueType
     term: _builtins.int
     commit_index: _builtins.int
@@ -682,6 +684,9 @@ class ReplicaStatus(_message.Message):
     """True while the replica is still applying its log after a start or an election, so it may have far fewer keys than
     its shard.
     """
+    kept_keys: _builtins.int
+    """The parts of `keys` and `bytes` that cannot be evicted."""
+    kept_bytes: _builtins.int
     @_builtins.property
     def shard(self) -> _types_pb2.Shard: ...
     def __init__(
@@ -703,10 +708,12 @@ class ReplicaStatus(_message.Message):
         stopped_because: _builtins.str = ...,
         evicted: _builtins.int = ...,
         is_catching_up: _builtins.bool = ...,
+        kept_keys: _builtins.int = ...,
+        kept_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["shard", b"shard"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "bytes", b"bytes", "commit_index", b"commit_index", "digest", b"digest", "durable_index", b"durable_index", "evicted", b"evicted", "has_quorum", b"has_quorum", "is_catching_up", b"is_catching_up", "keys", b"keys", "last_index", b"last_index", "revision", b"revision", "role", b"role", "shard", b"shard", "snapshot_index", b"snapshot_index", "stopped_because", b"stopped_because", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "bytes", b"bytes", "commit_index", b"commit_index", "digest", b"digest", "durable_index", b"durable_index", "evicted", b"evicted", "has_quorum", b"has_quorum", "is_catching_up", b"is_catching_up", "kept_bytes", b"kept_bytes", "kept_keys", b"kept_keys", "keys", b"keys", "last_index", b"last_index", "revision", b"revision", "role", b"role", "shard", b"shard", "snapshot_index", b"snapshot_index", "stopped_because", b"stopped_because", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2183,16 +2190,24 @@ class Namespace(_message.Message):
         DESCRIPTOR: _descriptor.EnumDescriptor
         EVICTION_UNSPECIFIED: Namespace._Eviction.ValueType  # 0
         EVICTION_CLOCK: Namespace._Eviction.ValueType  # 1
-        """A full shard evicts keys, using `eviction_policy` or else CLOCK."""
+        """A full shard evicts any keys, using `eviction_policy` or else CLOCK."""
         EVICTION_NOEVICT: Namespace._Eviction.ValueType  # 2
         """A full shard refuses writes."""
+        EVICTION_EXPIRING: Namespace._Eviction.ValueType  # 3
+        """A full shard evicts only keys that have a TTL, in the order of the policy "adaptive". If the other keys leave no
+        room, it refuses writes. Needs feature level 9.
+        """
 
     class Eviction(_Eviction, metaclass=_EvictionEnumTypeWrapper): ...
     EVICTION_UNSPECIFIED: Namespace.Eviction.ValueType  # 0
     EVICTION_CLOCK: Namespace.Eviction.ValueType  # 1
-    """A full shard evicts keys, using `eviction_policy` or else CLOCK."""
+    """A full shard evicts any keys, using `eviction_policy` or else CLOCK."""
     EVICTION_NOEVICT: Namespace.Eviction.ValueType  # 2
     """A full shard refuses writes."""
+    EVICTION_EXPIRING: Namespace.Eviction.ValueType  # 3
+    """A full shard evicts only keys that have a TTL, in the order of the policy "adaptive". If the other keys leave no
+    room, it refuses writes. Needs feature level 9.
+    """
 
     NAME_FIELD_NUMBER: _builtins.int
     BUDGET_BYTES_FIELD_NUMBER: _builtins.int
@@ -2222,7 +2237,7 @@ class Namespace(_message.Message):
     used.
     """
     eviction: Global___Namespace.Eviction.ValueType
-    """What a full shard does. Default: CLOCK."""
+    """What a full shard does. Default: CLOCK if `eviction_policy` names a policy, and otherwise EXPIRING."""
     strict_ttl: _builtins.bool
     """If true, a read never returns a key that has expired according to the answering replica's clock."""
     replicas: _builtins.int
@@ -2248,8 +2263,8 @@ class Namespace(_message.Message):
     """
     eviction_policy: _builtins.str
     """Which keys a full shard evicts: adaptive, lru, lfu, slru, lru-k, fifo or random. If empty, CLOCK is used. A request
-    can also pass "clock", or "default" for adaptive. While `eviction` is NOEVICT, the setting is kept but has no
-    effect.
+    can also pass "clock", or "default" for EVICTION_EXPIRING. While `eviction` is NOEVICT, the setting is kept but has
+    no effect.
     """
     home: _builtins.int
     """Only in responses and backups: an id that distinguishes this namespace from others with the same name. It is used
@@ -2449,7 +2464,7 @@ class SetNamespaceRequest(_message.Message):
     replicas: _builtins.int
     dry_run: _builtins.bool
     eviction_policy: _builtins.str
-    """As in Namespace. If empty, the policy is left unchanged. Setting it does not change `eviction`."""
+    """As in Namespace. If empty, the policy is left unchanged. Naming one changes EXPIRING to CLOCK, but leaves NOEVICT."""
     drop_consumer: _builtins.str
     """The name of a consumer to remove. This is refused while it has unconfirmed changes, unless you set
     `discard_changes`. Make sure that no job or mirror still needs the consumer, because that job would stop and miss

@@ -366,7 +366,7 @@ class PlacementServicer(object):
         Permissions that were granted on an earlier namespace with this name are removed first, and so are its access
         settings. `explanation` lists them.
 
-        With EVICTION_NOEVICT, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
+        Unless it evicts any keys, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
         with the same setting.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

@@ -114,7 +114,7 @@ class PlacementStub:
     Permissions that were granted on an earlier namespace with this name are removed first, and so are its access
     settings. `explanation` lists them.
 
-    With EVICTION_NOEVICT, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
+    Unless it evicts any keys, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
     with the same setting.
     """
     SetNamespace: _grpc.UnaryUnaryMultiCallable[_placement_pb2.SetNamespaceRequest, _placement_pb2.SetNamespaceResponse]
@@ -234,7 +234,7 @@ class PlacementAsyncStub(PlacementStub):
     Permissions that were granted on an earlier namespace with this name are removed first, and so are its access
     settings. `explanation` lists them.
 
-    With EVICTION_NOEVICT, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
+    Unless it evicts any keys, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
     with the same setting.
     """
     SetNamespace: _aio.UnaryUnaryMultiCallable[_placement_pb2.SetNamespaceRequest, _placement_pb2.SetNamespaceResponse]  # type: ignore[assignment]
@@ -483,7 +483,7 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         Permissions that were granted on an earlier namespace with this name are removed first, and so are its access
         settings. `explanation` lists them.
 
-        With EVICTION_NOEVICT, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
+        Unless it evicts any keys, the call waits for the shards as SetNamespace does. If that wait fails, call SetNamespace
         with the same setting.
         """
 

@@ -8,11 +8,13 @@ import pytest
 from holdfast._shared.floor import LEVEL_MIN
 from holdfast.token import FIRST_INCARNATION
 from holdfast_node.cache.encoding import commands
+from holdfast_node.cache.policy import Eviction
 from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.cache.state import State
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node.data_directory import DataDirectory, DirectoryRefusedError
 from holdfast_node.placement import commands as placement
+from holdfast_node.placement.cluster import Namespace
 from holdfast_node.placement.state import PlacementState
 
 from tests.entries import copy_of
@@ -83,6 +85,29 @@ def test_the_placement_snapshot_keeps_level_incarnation_and_peer_ports():
     copy = PlacementState.restored(builder)
 
     assert (copy.level, copy.incarnation, copy.nodes[4].peer_port) == (1, FIRST_INCARNATION, 7)
+
+
+@pytest.mark.parametrize(
+    ("name", "eviction", "policy", "expected"),
+    [
+        ("default", Eviction.CLOCK, "", "expiring"),
+        ("default", Eviction.CLOCK, "adaptive", "expiring"),
+        ("default", Eviction.CLOCK, "lru", "lru"),
+        ("default", Eviction.NOEVICT, "adaptive", "noevict"),
+        ("pages", Eviction.CLOCK, "adaptive", "adaptive"),
+    ],
+)
+def test_finalizing_protects_the_permanent_keys_of_default_unless_its_policy_was_chosen(
+    name, eviction, policy, expected
+):
+    state = cluster().state
+    state.namespaces[name] = before = Namespace(name, eviction=eviction, eviction_policy=policy)
+
+    state.apply(placement.RaiseLevel(LEVEL_MIN, (1, 2, 3)))
+    assert state.namespaces[name] == before
+
+    state.apply(placement.RaiseLevel(LEVEL_MAX, (1, 2, 3)))
+    assert state.namespaces[name].eviction_name == expected
 
 
 def test_nodes_exchange_addresses_only_from_level_1():

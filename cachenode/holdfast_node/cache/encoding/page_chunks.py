@@ -1,4 +1,4 @@
-"""Copies pages into the chunks of a snapshot and back, without visiting their keys.
+"""Copies pages into the chunks of a snapshot and back, mostly without visiting their keys.
 
 The content of a page is not checked here. The digest in the snapshot's tail verifies it before the state is
 installed.
@@ -58,4 +58,5 @@ def page_in(stored: pb.Page, dictionaries: Sequence[Dictionary | None]) -> Page:
     pairs = stored.outside
     outside = dict(zip(pairs[::2], pairs[1::2], strict=True)) if pairs else None
     counts = stored.key_count, stored.counted_bytes, stored.deadline_count
-    return Page(stored.data, *counts, stored.due, outside, dictionaries[stored.dictionary], stored.shift_ms)
+    page = Page(stored.data, *counts, stored.due, outside, dictionaries[stored.dictionary], stored.shift_ms)
+    return page.with_expiring_bytes()

@@ -7,8 +7,12 @@ new key has 1, a write or a sampled read adds one. The hand moves over the keys 
 last one. It takes one from the recency of each key that it passes, and evicts those that have none left. The
 hand is a key, so a restored replica continues exactly where the others are.
 
+Under EXPIRING, the hand could spend whole entries on keys that it must keep. There, the keys that the leader
+has not made room for displace those that expire next.
+
 Invariants:
-- The victims depend only on the entry, the hand, the keys, their recency and their sizes.
+- Under EXPIRING, no key without a deadline is evicted, even if an entry names it.
+- The victims depend only on the entry, the hand, the keys, their recency, deadlines and sizes.
 - An entry evicts at most EVICT_KEYS_MAX keys and visits a bounded number. The leader's evict entries do the
   rest.
 - CLOCK evicts nothing for a write that is then refused.
@@ -23,7 +27,16 @@ from collections.abc import Collection, Iterable
 from holdfast.errors import Reason
 
 from holdfast_node.cache.keyspace.keyspace import Keyspace
-from holdfast_node.cache.policy import BYTES, KEYS, LIMIT_FIELDS, NO_SIZE, Size
+from holdfast_node.cache.keyspace.record import counted_bytes
+from holdfast_node.cache.policy import (
+    BYTES,
+    KEYS,
+    LIMIT_FIELDS,
+    NO_SIZE,
+    Eviction,
+    Size,
+    permanent_keys_advice,
+)
 from holdfast_node.cache.results import OpResult
 from holdfast_node.limits import BUDGET_OVERSHOOT, SLICE_OVERSHOOT
 
@@ -46,22 +59,36 @@ def make_room(space: Keyspace, growth: Size, written: Size, spared: Collection[b
     policy, pages = space.policy, space.pages
     lacks_bytes = growth.bytes > 0 and pages.byte_count + growth.bytes > policy.budget_bytes
     lacks_keys = growth.keys > 0 < policy.limit.keys and pages.key_count + growth.keys > policy.slice.keys
+    least = _least_size(space, growth, spared)
     refusal = None
     if lacks_keys:
-        refusal = _refusal_by_limit(space, KEYS, written.keys)
+        refusal = _refusal_by_limit(space, KEYS, written.keys, least.keys)
     if lacks_bytes and refusal is None:
         is_limited = policy.limit.bytes and policy.budget_bytes >= policy.slice.bytes
         refusal = (
-            _refusal_by_limit(space, BYTES, written.bytes)
+            _refusal_by_limit(space, BYTES, written.bytes, least.bytes)
             if is_limited
-            else _refusal_by_budget(space, written.bytes)
+            else _refusal_by_budget(space, written.bytes, least.bytes)
         )
     if refusal is None and (lacks_bytes or lacks_keys):
-        _turn_hand(space, growth, space.revision + 1, spared)
+        _evict_until_it_fits(space, growth, space.revision + 1, spared)
     return refusal
 
 
-def _refusal_by_budget(space: Keyspace, written_bytes: int) -> OpResult | None:
+def _least_size(space: Keyspace, growth: Size, spared: Collection[bytes]) -> Size:
+    """Returns how large the kept keys and the spared ones are after a write, or nothing if none are kept."""
+    if not space.policy.eviction.keeps:
+        return NO_SIZE
+    byte_count, key_count = space.kept()
+    for key in spared:
+        record = space.pages.get(key)
+        if record is not None and space.may_evict(record):
+            byte_count += counted_bytes(key, record)
+            key_count += 1
+    return Size(byte_count + growth.bytes, key_count + growth.keys)
+
+
+def _refusal_by_budget(space: Keyspace, written_bytes: int, least_bytes: int) -> OpResult | None:
     budget = space.policy.budget_bytes
     if not space.policy.eviction.evicts:
         return OpResult(
@@ -73,10 +100,16 @@ def _refusal_by_budget(space: Keyspace, written_bytes: int) -> OpResult | None:
             int(Reason.OUT_OF_SPACE),
             message=f"a write of {written_bytes} bytes is larger than the budget of {budget} bytes",
         )
+    if least_bytes > budget:
+        message = (
+            f"keys without a TTL take {space.kept().bytes} of the shard's budget of {budget} bytes, so the"
+            f" write does not fit. {permanent_keys_advice('--budget')}"
+        )
+        return OpResult(int(Reason.OUT_OF_SPACE), message=message)
     return _BEHIND if space.pages.byte_count > budget + budget // BUDGET_OVERSHOOT else None
 
 
-def _refusal_by_limit(space: Keyspace, unit: int, written: int) -> OpResult | None:
+def _refusal_by_limit(space: Keyspace, unit: int, written: int, least: int) -> OpResult | None:
     """Returns the error for a write beyond the shard's share of a limit, or None if it can evict.
 
     The state knows only its own usage. With several shards, quotas/slices/holder.py adds the usage of the
@@ -90,8 +123,8 @@ def _refusal_by_limit(space: Keyspace, unit: int, written: int) -> OpResult | No
             f" with `holdfast namespace set NAMESPACE --max-{name}`"
         )
         return OpResult(int(Reason.OUT_OF_SPACE), message=message, field=LIMIT_FIELDS[unit])
-    if not policy.eviction.evicts or written > granted:
-        message = policy.refusal_text(unit, used)
+    if max(least, written) > granted:
+        message = policy.refusal_text(unit, space.kept()[unit] if policy.eviction.keeps else used)
         return OpResult(
             int(Reason.OUT_OF_SPACE), message=message, field=LIMIT_FIELDS[unit], retry_after_ms=FULL_RETRY_MS
         )
@@ -103,17 +136,18 @@ def evict_entry(space: Keyspace, keys_max: int) -> None:
     if not space.policy.eviction.evicts or not space.over_budget():
         return
     space.evicts_left = min(space.evicts_left, keys_max)
-    if _turn_hand(space, NO_SIZE, space.revision + 1, ()):
+    if _evict_until_it_fits(space, NO_SIZE, space.revision + 1, ()):
         space.revision += 1
 
 
 def evict_named(space: Keyspace, keys: Iterable[bytes]) -> None:
-    """Evicts victims that the leader has chosen, in one revision."""
-    if not space.policy.eviction.evicts:  # the policy has changed since they were chosen
-        return
+    """Evicts victims that the leader has chosen, in one revision.
+
+    Since they were chosen, the policy may have changed, and a key may have lost its deadline.
+    """
     revision = space.revision + 1
     for key in keys:
-        if (record := space.pages.get(key)) is not None:
+        if (record := space.pages.get(key)) is not None and space.may_evict(record):
             space.evict(key, revision, record)
             space.revision = revision
 
@@ -130,10 +164,28 @@ def touch_samples(space: Keyspace, keys: Iterable[bytes]) -> None:
             pages.set(key, bytes((record[0] + 1,)) + record[1:])
 
 
-def _turn_hand(space: Keyspace, growth: Size, revision: int, spared: Collection[bytes]) -> int:
+def _evict_until_it_fits(space: Keyspace, growth: Size, revision: int, spared: Collection[bytes]) -> int:
     """Evicts keys until `growth` fits or the entry's allowance runs out, and returns their number."""
-    pages = space.pages
     before = space.evicts_left
+    if space.policy.eviction is Eviction.EXPIRING:
+        _evict_next_to_expire(space, growth, revision, spared)
+    else:
+        _turn_hand(space, growth, revision, spared)
+    return before - space.evicts_left
+
+
+def _evict_next_to_expire(space: Keyspace, growth: Size, revision: int, spared: Collection[bytes]) -> None:
+    while space.over_budget(*growth) and space.evicts_left > 0:
+        key = space.deadlines.first_key()
+        if key is None or key in spared:
+            return
+        record = space.pages.get(key)
+        assert record is not None, "the deadlines name a key that is not there"
+        space.evict(key, revision, record)
+
+
+def _turn_hand(space: Keyspace, growth: Size, revision: int, spared: Collection[bytes]) -> None:
+    pages = space.pages
     while space.over_budget(*growth) and space.evicts_left > 0 and space.visits_left > 0:
         keys = pages.keys_from(space.hand)
         if not keys:
@@ -154,4 +206,3 @@ def _turn_hand(space: Keyspace, growth: Size, revision: int, spared: Collection[
             space.hand = key + b"\0"
             if not space.over_budget(*growth) or space.evicts_left <= 0 or space.visits_left <= 0:
                 break
-    return before - space.evicts_left

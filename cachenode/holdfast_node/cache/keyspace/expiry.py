@@ -51,6 +51,10 @@ class Deadlines:
             heappop(marks)
         return None
 
+    def first_key(self) -> bytes | None:
+        """Returns the key that expires next, if any key has a deadline."""
+        return None if self.earliest() is None else key_of(self._marks[0])
+
     def has_due(self, stamp_ms: int) -> bool:
         earliest = self.earliest()
         return earliest is not None and earliest <= stamp_ms

@@ -20,7 +20,8 @@ from holdfast_node.cache.keyspace.event_log import Change
 from holdfast_node.cache.keyspace.expiry import Deadlines
 from holdfast_node.cache.keyspace.history import EVICTED, EXPIRED, History
 from holdfast_node.cache.keyspace.pages import Pages
-from holdfast_node.cache.policy import Policy, Size
+from holdfast_node.cache.keyspace.record import has_deadline
+from holdfast_node.cache.policy import NO_SIZE, Eviction, Policy, Size
 from holdfast_node.limits import EVENT_OVERHEAD_BYTES, EVICT_KEYS_MAX, EVICT_VISITS_MAX
 
 _DEADLINE = struct.Struct("<Q")
@@ -140,6 +141,18 @@ class Keyspace:
 
     def used(self) -> Size:
         return Size(self.pages.byte_count, self.pages.key_count)
+
+    def kept(self) -> Size:
+        """Returns the part of the usage that the policy does not allow to be evicted."""
+        pages, eviction = self.pages, self.policy.eviction
+        if eviction is Eviction.EXPIRING:
+            return Size(pages.byte_count - pages.expiring_bytes, pages.key_count - pages.deadlines.count)
+        return NO_SIZE if eviction.evicts else self.used()
+
+    def may_evict(self, record: bytes) -> bool:
+        """Returns whether the policy allows the key with this record to be evicted."""
+        eviction = self.policy.eviction
+        return has_deadline(record) if eviction is Eviction.EXPIRING else eviction.evicts
 
     def granted(self) -> Size:
         """Returns the shard's slice of each limit, or its usage where there is no limit."""

@@ -61,6 +61,7 @@ class Page(Struct, frozen=True, gc=False, eq=False):
 
     Attributes:
         counted_bytes: The size of the keys as it counts against a budget.
+        expiring_bytes: The part of `counted_bytes` that the keys with a deadline take.
         due: The earliest mark of the keys, or empty if no key has a deadline.
         outside: The records that are too large for `data`, by key. The dict is never modified.
         shift_ms: An offset to add to the stored deadlines, so that a merge need not visit them. `due` already
@@ -75,6 +76,7 @@ class Page(Struct, frozen=True, gc=False, eq=False):
     outside: dict[bytes, bytes] | None = None
     dictionary: Dictionary | None = None
     shift_ms: int = 0
+    expiring_bytes: int = 0
 
     def outside_bytes(self) -> int:
         outside = self.outside or {}
@@ -154,6 +156,7 @@ class Page(Struct, frozen=True, gc=False, eq=False):
         data, due, outside = self.data, self.due, self.outside
         count = new_count = self.key_count
         counted_bytes, deadline_count = self.counted_bytes, self.deadline_count
+        expiring_bytes = self.expiring_bytes
 
         # Subtract the old record from the counts.
         if location is None:
@@ -168,8 +171,11 @@ class Page(Struct, frozen=True, gc=False, eq=False):
                 outside = outside.copy()
                 stored_bytes = len(outside.pop(key)) - HEADER_BYTES
             new_count -= 1
-            counted_bytes -= len(key) + (form & ~OUTSIDE or stored_bytes) + KEY_OVERHEAD_BYTES
-            deadline_count -= header[_DEADLINE] != NO_DEADLINE
+            size = len(key) + (form & ~OUTSIDE or stored_bytes) + KEY_OVERHEAD_BYTES
+            counted_bytes -= size
+            if header[_DEADLINE] != NO_DEADLINE:
+                deadline_count -= 1
+                expiring_bytes -= size
             was_first_due = bool(due) and key_of(due) == key
 
         # Count the new record, and build its item for each column.
@@ -182,9 +188,11 @@ class Page(Struct, frozen=True, gc=False, eq=False):
             body = key + stored
             slot = _pack_slot(len(body), len(key), form, header)
             new_count += 1
-            counted_bytes += len(key) + len(record) + RECORD_OVERHEAD
+            size = len(key) + len(record) + RECORD_OVERHEAD
+            counted_bytes += size
             if header[_DEADLINE] != NO_DEADLINE:
                 deadline_count += 1
+                expiring_bytes += size
                 mark = mark_of(key, header)
                 if not due or mark < due:
                     due = mark
@@ -195,7 +203,25 @@ class Page(Struct, frozen=True, gc=False, eq=False):
         data = b"".join((data[:index], tag, before_slot, slot, before_body, body, view[end:]))
         if was_first_due:
             due = _first_mark(data, new_count) if deadline_count else b""
-        return Page(data, new_count, counted_bytes, deadline_count, due, outside or None, self.dictionary)
+        return Page(
+            data, new_count, counted_bytes, deadline_count, due, outside or None, self.dictionary, 0,
+            expiring_bytes,
+        )  # fmt: skip
+
+    def with_expiring_bytes(self) -> Page:
+        """Returns a page from a snapshot with its `expiring_bytes`, which are not stored.
+
+        Raises ValueError if the page's data is damaged.
+        """
+        if not self.deadline_count:
+            return self
+        if self.deadline_count == self.key_count:
+            return replace(self, expiring_bytes=self.counted_bytes)
+        try:
+            sizes = [counted_size(cell) for cell in self.cells() if cell[2][_DEADLINE] != NO_DEADLINE]
+        except (struct.error, KeyError) as error:
+            raise ValueError("the slots of a page do not match its data") from error
+        return replace(self, expiring_bytes=sum(sizes))
 
 
 def cell_of(key: bytes, record: bytes, dictionary: Dictionary | None) -> Cell:
@@ -234,22 +260,25 @@ def _shifted(cell: Cell, shift_ms: int) -> Cell:
 def page_of(cells: Sequence[Cell], dictionary: Dictionary | None) -> Page:
     """Builds a page from cells that were encoded with this compression dictionary."""
     tags, slots, bodies, marks, outside = bytearray(), [], [], [], {}
-    counted_bytes = KEY_OVERHEAD_BYTES * len(cells)
+    counted_bytes = expiring_bytes = 0
     for key, form, header, stored in cells:
         if form & OUTSIDE:
             outside[key], body = stored, key
-            counted_bytes += len(key) + (form & ~OUTSIDE or len(stored) - HEADER_BYTES)
+            size = KEY_OVERHEAD_BYTES + len(key) + (form & ~OUTSIDE or len(stored) - HEADER_BYTES)
         else:
             body = key + stored
-            counted_bytes += len(key) + (form or len(stored))
+            size = KEY_OVERHEAD_BYTES + len(key) + (form or len(stored))
+        counted_bytes += size
         tags.append(crc32(key) & 255)
         slots.append(_pack_slot(len(body), len(key), form, header))
         bodies.append(body)
         if header[_DEADLINE] != NO_DEADLINE:
             marks.append(mark_of(key, header))
+            expiring_bytes += size
     data = b"".join((tags, *slots, *bodies))
+    due = min(marks, default=b"")
     return Page(
-        data, len(cells), counted_bytes, len(marks), min(marks, default=b""), outside or None, dictionary
+        data, len(cells), counted_bytes, len(marks), due, outside or None, dictionary, 0, expiring_bytes
     )
 
 

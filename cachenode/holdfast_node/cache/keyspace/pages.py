@@ -34,6 +34,8 @@ REPACKED_FILL = 7 / 8
 _HALVED_PAGES_MIN = 64
 _SAMPLED_PAGES_MAX = 256
 """The most pages to sample for the stats that a leader regularly reports for each of its shards."""
+_SKIPPED_PAGES_MAX = 8192
+"""The most pages that one call skips, in about half a millisecond."""
 _EMPTY = Page()
 
 
@@ -42,6 +44,7 @@ class Pages:
 
     Attributes:
         byte_count: The size of the keys as it counts against a budget.
+        expiring_bytes: The part of `byte_count` that the keys with a deadline take.
         stored_bytes: The size of the pages and their starts, after compression.
         replaced_bytes: The size of all pages that were ever replaced. An image may still hold them.
         compressed_count: The number of pages that have a dictionary.
@@ -57,6 +60,7 @@ class Pages:
         "byte_count",
         "compressed_count",
         "deadlines",
+        "expiring_bytes",
         "key_count",
         "outside_count",
         "replaced_bytes",
@@ -66,7 +70,7 @@ class Pages:
     def __init__(self) -> None:
         self._starts, self._pages = [b""], [_EMPTY]
         self.key_count = self.byte_count = self.stored_bytes = self.replaced_bytes = 0
-        self.compressed_count = self.outside_count = 0
+        self.compressed_count = self.outside_count = self.expiring_bytes = 0
         self.deadlines = Deadlines(self._starts, self._pages)
         # The last lookup is cached until any page changes, because nearly every write follows a read of its
         # key.
@@ -130,6 +134,15 @@ class Pages:
         """Returns the first `count` keys of [start, end), and their records."""
         items = list(islice(self.items(start, end), count))
         return [key for key, _ in items], [record for _, record in items]
+
+    def skip_permanent(self, start: bytes) -> bytes:
+        """Returns a place at or after `start`, such that no key between the two has a deadline.
+
+        The result depends on the bounds of the pages, so applying an entry must not use it.
+        """
+        pages = self._overlapping(start, b"")[:_SKIPPED_PAGES_MAX]
+        at = next((at for at in pages if self._pages[at].deadline_count), pages[-1])
+        return max(start, self._starts[at])
 
     def keys_from(self, start: bytes) -> list[bytes]:
         """Returns some of the keys from `start` on, in order. The list is empty only if there are none."""
@@ -233,6 +246,7 @@ class Pages:
         self.replaced_bytes += len(old.data)
         self.key_count += page.key_count - old.key_count
         self.byte_count += page.counted_bytes - old.counted_bytes
+        self.expiring_bytes += page.expiring_bytes - old.expiring_bytes
         if page.outside is not old.outside:
             old_bytes = old.outside_bytes()
             self.stored_bytes += page.outside_bytes() - old_bytes

@@ -28,6 +28,10 @@ def counted_bytes(key: bytes, record: bytes) -> int:
     return len(key) + len(record) + RECORD_OVERHEAD
 
 
+def has_deadline(record: bytes) -> bool:
+    return record[9:HEADER_BYTES] != NO_DEADLINE
+
+
 def shifted(record: bytes, shift_ms: int) -> bytes:
     """Returns the record with a later deadline, if it has one."""
     recency, revision, deadline_ms = HEADER.unpack_from(record)

@@ -52,7 +52,8 @@ def memory_refusal(before: Content, after: Content, loads: Loads, now_ms: int) -
 
 def _grows(before: Namespace, after: Namespace) -> bool:
     """Returns whether the new settings can enlarge the part of a replica that is never evicted."""
-    return not after.eviction.evicts and (before.eviction.evicts or after.uncompressed > before.uncompressed)
+    keeps_more = after.eviction is not before.eviction and before.eviction.evicts
+    return after.eviction.keeps and (keeps_more or after.uncompressed > before.uncompressed)
 
 
 class _Outlook:
@@ -109,9 +110,12 @@ class _Outlook:
         return shard.memory_bytes
 
     def _kept_bytes(self, shard: ProjectedShard) -> int:
-        if shard.load and self._cluster.content.space_of(shard.stored).eviction.evicts:
-            return min(shard.memory_bytes, sum(queue.bytes for queue in shard.load.queues))
-        return self._memory_bytes(shard)
+        load, eviction = shard.load, self._cluster.content.space_of(shard.stored).eviction
+        if load is None or not eviction.evicts:
+            return self._memory_bytes(shard)
+        kept_share = load.kept_bytes / max(1, load.bytes) if eviction.keeps else 0
+        queues_bytes = min(shard.memory_bytes, sum(queue.bytes for queue in load.queues))
+        return max(queues_bytes, round(kept_share * self._memory_bytes(shard)))
 
 
 def uncompressed_bytes(load: ShardLoad) -> int:

@@ -3,6 +3,7 @@
 Invariants:
 - A slice grows only by capacity that no shard holds or was promised, so the sum stays within the limit.
 - No shard is told to go below its usage while the namespace has capacity, or if it never evicts.
+- No shard is told to go below what it cannot evict.
 - A shard without a leader keeps its slice, but the unused part never makes a namespace full.
 - Slices change only when a shard asks, when they exceed the limit, or when much of it is unassigned, because
   each change is an entry in a shard's log.
@@ -27,6 +28,7 @@ class Claim(NamedTuple):
             order.
         leads: Whether the shard has a leader that can follow orders.
         is_evicting: Whether the pending order makes the shard evict down to `promised`.
+        kept: The part of `used` that the shard cannot evict, although its namespace evicts.
     """
 
     used: int
@@ -37,6 +39,7 @@ class Claim(NamedTuple):
     promised: int | None = None
     leads: bool = True
     is_evicting: bool = False
+    kept: int = 0
 
     @property
     def held(self) -> int:
@@ -127,16 +130,19 @@ def _kept_shares(limit: int, claims: Mapping[int, Claim]) -> dict[int, int]:
 def _evicting_shares(limit: int, claims: Mapping[int, Claim]) -> dict[int, int]:
     """Divides the limit of an evicting namespace.
 
-    Each shard first gets space for one value, beginning with shards in which a write is waiting, because
-    equal shares may be too small for any value. Then the active shards get fair shares, and finally the idle
-    ones.
+    Each shard keeps what it cannot evict. It then gets space for one value, beginning with shards in which a
+    write is waiting, because equal shares may be too small for any value. Then the active shards get fair
+    shares, and finally the idle ones.
     """
-    shares = dict.fromkeys(claims, 0)
+    shares = {group: claim.kept for group, claim in claims.items()}
+    limit = max(0, limit - sum(shares.values()))
     value = max(claim.needed for claim in claims.values())
     for group, claim in sorted(claims.items(), key=lambda item: not item[1].needed):
-        one = min(claim.needed, claim.demand) or (0 if claim.is_idle else min(value, claim.used))
+        one = min(claim.needed, claim.demand - claim.kept)
+        if not one and not claim.is_idle:
+            one = min(value, claim.used - claim.kept)
         if one <= limit:
-            shares[group] = one
+            shares[group] += one
             limit -= one
     for is_idle in (False, True):
         demands = {

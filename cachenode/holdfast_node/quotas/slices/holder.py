@@ -67,6 +67,7 @@ class _Claim:
         in_flight: The growth from writes that are proposed and have no outcome yet.
         shortfall: The growth that did not fit since the last order.
         waiting: The growth from the waiting write, plus `in_flight`.
+        is_exhausted: Whether kept keys leave no room in the whole namespace for the last write that asked.
     """
 
     ordered: int | None = None
@@ -77,6 +78,7 @@ class _Claim:
     shortfall: int = 0
     waiting: int = 0
     needed: int = 0
+    is_exhausted: bool = False
 
 
 class SliceHolder:
@@ -105,7 +107,7 @@ class SliceHolder:
             keys = self._shard.entry.range
             self.units = tuple(unit for unit in UNITS if limit[unit] and (keys.start or keys.end))
             for claim, most in zip(self._claims, limit, strict=True):
-                claim.full_until = 0.0
+                claim.full_until, claim.is_exhausted = 0.0, False
                 if claim.ordered is not None:  # its entry may be in the log already
                     claim.ordered = min(claim.ordered, most) if most else None
 
@@ -171,11 +173,7 @@ class SliceHolder:
         if growth <= self._available(unit, granted) or self._has_given_up:
             return False
         if claim.ordered in (None, shard.state.granted()[unit]):  # otherwise the new slice is on its way
-            # The namespace may have been full only for a larger write than this one.
-            fits_limit = growth <= self._available(unit, self._limit[unit] - claim.others)
-            if claim.full_until and (
-                largest <= granted if shard.state.policy.eviction.evicts else not fits_limit
-            ):
+            if claim.full_until and self._is_decided(unit, growth, largest):
                 return False
             if not claim.needed:
                 self.report_soon()
@@ -184,6 +182,21 @@ class SliceHolder:
             self._wait = object()
             shard.driver.call_later(WAIT_TIMEOUT, partial(self._give_up, self._wait))
         return True
+
+    def _is_decided(self, unit: int, growth: int, largest: int) -> bool:
+        """Returns whether a write to a full namespace can evict keys here, or would fit into no slice.
+
+        The namespace may have been full only for a larger write than this one.
+        """
+        state, claim = self._shard.state, self._claims[unit]
+        reachable = self._limit[unit] - claim.others
+        if not state.policy.eviction.evicts:
+            return growth > self._available(unit, reachable)
+        if not state.policy.eviction.keeps:
+            return largest <= self._granted(unit)
+        least = state.kept()[unit] + min(growth, largest)
+        claim.is_exhausted = least > reachable
+        return claim.is_exhausted or least <= self._granted(unit)
 
     def _give_up(self, wait: object) -> None:
         if wait is self._wait:
@@ -201,12 +214,13 @@ class SliceHolder:
         state, unit = self._shard.state, LIMIT_FIELDS.index(refusal.field)
         claim = self._claims[unit]
         will_grow = (claim.ordered or 0) > state.granted()[unit]
-        if state.policy.eviction.evicts or not claim.full_until or will_grow:
+        may_find_room = state.policy.eviction.evicts and not claim.is_exhausted
+        if may_find_room or not claim.full_until or will_grow:
             return _NO_ANSWER
-        used = state.used()[unit]
+        used = state.kept()[unit]
         message = state.policy.refusal_text(unit, claim.others + used)
         reserved = self._limit[unit] - claim.others - max(used, state.granted()[unit])
-        if reserved > 0:
+        if reserved > 0 and not state.policy.eviction.evicts:
             message += f". Other shards have reserved {reserved} more {Size._fields[unit]} for their writes"
         return replace(refusal, message=message)
 
@@ -218,6 +232,7 @@ class SliceHolder:
         if shard.operations != self._last_used[0]:
             self._last_used = shard.operations, now
         group, used, granted = shard.group, shard.state.used(), shard.state.granted()
+        kept = shard.state.kept() if shard.state.policy.eviction.evicts else NO_SIZE
         for unit in self.units:
             claim = self._claims[unit]
             # An empty namespace counts as full only if the demand exceeds the limit.
@@ -226,7 +241,7 @@ class SliceHolder:
                 shard.entry.group, unit, group.applied_index, used[unit],
                 max(granted[unit], claim.ordered or 0), now - self._last_used[1] > IDLE_AFTER,
                 group.is_leader and shard.state.sealed is None,
-                wanted, claim.needed, self._ticket(unit),
+                wanted, claim.needed, self._ticket(unit), kept[unit],
             )  # fmt: skip
 
     def _ticket(self, unit: int) -> int:
@@ -240,7 +255,8 @@ class SliceHolder:
         claim, state = self._claims[unit], shard.state
         if order.ticket != self._ticket(unit) or claim.ordered is not None:
             return
-        in_use = 0 if order.evicts else min(state.granted()[unit], state.used()[unit] + claim.in_flight)
+        staying = state.kept()[unit] if order.evicts else state.used()[unit] + claim.in_flight
+        in_use = min(state.granted()[unit], staying)
         claim.ordered = min(max(order.granted, in_use), self._limit[unit])
         claim.others = order.others
         if order.is_full:

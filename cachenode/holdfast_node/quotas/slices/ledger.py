@@ -86,9 +86,11 @@ class SliceLedger:
             shards = [known[group, unit] for group in groups]
             if self._has_voided_old_orders(shards, now):
                 claims = {each.report.group: self._claim(each) for each in shards}
-                used = sum(claim.used for claim in claims.values())
-                for group, grant in grants(space.limits[unit], claims, evicts=space.eviction.evicts).items():
-                    self._order(known[group, unit], grant, used - claims[group].used, now)
+                evicts = space.eviction.evicts
+                kept = {group: claim.kept if evicts else claim.used for group, claim in claims.items()}
+                total = sum(kept.values())
+                for group, grant in grants(space.limits[unit], claims, evicts=evicts).items():
+                    self._order(known[group, unit], grant, total - kept[group], now)
 
     def _has_voided_old_orders(self, shards: list[_NodeReport], now: float) -> bool:
         """Cancels the orders of earlier placement leaders, and returns whether that is complete.
@@ -115,8 +117,9 @@ class SliceLedger:
         promised = None if promise is None else promise.order.granted
         is_evicting = promise is not None and promise.order.evicts
         return Claim(
-            report.used, report.granted, wanted, needed, report.is_idle, promised, report.leads, is_evicting
-        )
+            report.used, report.granted, wanted, needed, report.is_idle, promised, report.leads, is_evicting,
+            report.kept,
+        )  # fmt: skip
 
 
 def _newest(controller: PlacementController, now: float) -> dict[tuple[int, int], _NodeReport]:

@@ -17,7 +17,7 @@ from holdfast.errors import HoldfastError, NoQuorumError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.access.table import RESTORE
-from holdfast_node.cache.policy import Consumer
+from holdfast_node.cache.policy import Consumer, Eviction
 from holdfast_node.config.addresses import is_loopback
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.joining import UNCONFIRMED
@@ -374,7 +374,8 @@ class PlacementAdmin:
         )
 
     async def _create_namespace(self, leading: Leading, request: Any) -> Any:
-        namespace = placement_convert.requested_namespace(request.namespace)._replace(home=new_home())
+        namespace = placement_convert.requested_namespace(request.namespace, leading.state.level)
+        namespace = namespace._replace(home=new_home())
         if not namespace.eviction.evicts:
             namespace = namespace._replace(device_rules=DeviceRules(is_adopted=True))  # it has no keys
         check_not_restoring(leading, namespace.name)
@@ -399,8 +400,8 @@ class PlacementAdmin:
         notes += shortage_warnings(leading.state, leading.loads, leading.now_ms, namespace, command.shards)
         if removed:
             notes.append(removed)
-        if not (request.dry_run or namespace.eviction.evicts):  # a new shard evicts until it has its policy
-            remedy = f"run `holdfast namespace set {namespace.name} --noevict`"
+        if namespace.eviction.keeps and not request.dry_run:  # a new shard evicts until it has its policy
+            remedy = f"run `holdfast namespace set {namespace.name} --eviction {namespace.eviction_name}`"
             await confirm_settings(leading, namespace.name, self._context.now, remedy)
         elif not (request.dry_run or await self._gets_leaders(leading, namespace.name)):
             notes.append("Some of its shards have no leader yet")
@@ -423,21 +424,25 @@ class PlacementAdmin:
 
     async def _set_namespace(self, leading: Leading, request: Any) -> Any:
         check_not_restoring(leading, request.name)
+        before = leading.state.namespaces.get(request.name)
+        present = Eviction.CLOCK if before is None else before.eviction
+        eviction, eviction_policy = placement_convert.requested_eviction(
+            request, present, leading.state.level
+        )
         command = commands.SetNamespace(
             request.name,
             request.budget_bytes if request.HasField("budget_bytes") else None,
-            placement_convert.requested_eviction(request.eviction, "eviction"),
+            eviction,
             request.strict_ttl if request.HasField("strict_ttl") else None,
             request.replicas if request.HasField("replicas") else None,
             placement_convert.limit_changes(request),
-            placement_convert.requested_eviction_policy(request.eviction_policy, "eviction_policy"),
+            eviction_policy,
             Consumer.of(request.set_consumer) if request.HasField("set_consumer") else None,
             request.drop_consumer or None,
             leases=request.leases if request.HasField("leases") else None,
             uncompressed=request.uncompressed if request.HasField("uncompressed") else None,
             indexed_paths=tuple(request.indexed_paths.paths) if request.HasField("indexed_paths") else None,
         )
-        before = leading.state.namespaces.get(request.name)
         was_compressed = before is not None and not before.uncompressed
         answer = await self._propose_if_it_fits(leading, command, request.dry_run)
         assert answer.namespace is not None, "the answer to a change of a namespace contains it"

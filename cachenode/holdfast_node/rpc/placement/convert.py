@@ -16,10 +16,11 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast.v1 import types_pb2
 
 from holdfast_node import limits
-from holdfast_node.cache.policy import Consumer, Eviction
+from holdfast_node.cache.policy import EXPIRING_POLICY, Consumer, Eviction
 from holdfast_node.cache.results import QueueStats
 from holdfast_node.config import ConfigError, check_grpc_address
-from holdfast_node.eviction.policies import DEFAULT, POLICIES
+from holdfast_node.eviction.policies import POLICIES
+from holdfast_node.feature_levels import SAFE_DEFAULTS_LEVEL
 from holdfast_node.namespace_limits import Limits, present_limits
 from holdfast_node.placement.admin_plans import AdminPlanner
 from holdfast_node.placement.cluster import (
@@ -181,22 +182,25 @@ def cordon_until(request: pb.SetNodeRequest, now_ms: int) -> int | None:
 # ---- namespaces ----------------------------------------------------------------------------------------
 
 
-def requested_namespace(message: pb.Namespace) -> Namespace:
+def requested_namespace(message: pb.Namespace, level: int) -> Namespace:
     """Converts a requested namespace, or raises HoldfastError."""
     if len(message.unit_separator) > 1:
         raise messages.invalid("namespace.unit_separator", "is one byte, or empty for '/'")
     defaults = Namespace(message.name)
+    if level >= SAFE_DEFAULTS_LEVEL and not message.eviction:
+        defaults = defaults.expiring()
+    eviction, policy = requested_eviction(message, defaults.eviction, level, "namespace.")
     return Namespace(
         message.name,
         message.budget_bytes or defaults.budget_bytes,
-        requested_eviction(message.eviction, "namespace.eviction") or defaults.eviction,
+        eviction or defaults.eviction,
         message.strict_ttl,
         message.replicas or defaults.replicas,
         message.unit_parts,
         message.unit_separator or defaults.unit_separator,
         message.hashed,
         Limits(**_limits_set(message.limits, "namespace.limits")),
-        requested_eviction_policy(message.eviction_policy, "namespace.eviction_policy") or "",
+        defaults.eviction_policy if policy is None else policy,
         leases=message.leases,
         uncompressed=message.uncompressed,
         indexed_paths=tuple(message.indexed_paths),
@@ -226,26 +230,34 @@ def limit_changes(request: pb.SetNamespaceRequest) -> dict[str, int] | None:
     return changes or None
 
 
-def requested_eviction_policy(name: str, field: str) -> str | None:
-    """Returns the stored name of an eviction policy ('' for CLOCK), or None for no change.
+def requested_eviction(
+    request: pb.Namespace | pb.SetNamespaceRequest, present: Eviction, level: int, prefix: str = ""
+) -> tuple[Eviction | None, str | None]:
+    """Returns which keys may be evicted and the stored name of the policy, or None for each that stays.
 
-    Raises INVALID for an unknown name.
+    `present` is the namespace's rule, and `level` is the cluster's. Raises INVALID for an unknown value,
+    whose field's name starts with `prefix`.
     """
-    if name in POLICIES:
-        return name
-    if name not in ("", "clock", "default"):
-        raise messages.invalid(field, f"{name[:80]!r} is none of default, clock, {', '.join(POLICIES)}")
-    if not name:
-        return None
-    return DEFAULT if name == "default" else ""
-
-
-def requested_eviction(number: int, field: str) -> Eviction | None:
-    """Returns the requested eviction mode, or None if it is unset. Raises INVALID for an unknown mode."""
+    name = request.eviction_policy
     try:
-        return Eviction(number) if number else None
+        eviction = Eviction(request.eviction) if request.eviction else None
     except ValueError:
-        raise messages.invalid(field, f"is not known to this version: {number}") from None
+        message = f"is not known to this version: {request.eviction}"
+        raise messages.invalid(prefix + "eviction", message) from None
+    if name not in ("", "clock", "default", *POLICIES):
+        message = f"{name[:80]!r} is none of default, clock, {', '.join(POLICIES)}"
+        raise messages.invalid(prefix + "eviction_policy", message)
+    if eviction is Eviction.EXPIRING and name not in ("", "default", EXPIRING_POLICY):
+        message = f"cannot be {name} with EVICTION_EXPIRING: leave it out, or set EVICTION_CLOCK"
+        raise messages.invalid(prefix + "eviction_policy", message)
+    means_default = name == "default" and (eviction or present).evicts and level >= SAFE_DEFAULTS_LEVEL
+    if eviction is Eviction.EXPIRING or means_default:
+        return Eviction.EXPIRING, EXPIRING_POLICY
+    if not name:
+        return eviction, None
+    if eviction is None and present is Eviction.EXPIRING:
+        eviction = Eviction.CLOCK
+    return eviction, {"clock": "", "default": EXPIRING_POLICY}.get(name, name)
 
 
 def namespace_message(
@@ -292,6 +304,8 @@ def above_budget(namespace: Namespace, shard: str, size_bytes: int) -> list[str]
 
 
 def _when_above(namespace: Namespace) -> str:
+    if namespace.eviction is Eviction.EXPIRING:
+        return "keys with a TTL are evicted, and writes that add more are refused until it fits"
     if namespace.eviction.evicts:
         return "keys are evicted until it fits"
     return "no key is removed, and writes that add more are refused until it fits"

@@ -317,6 +317,7 @@ def _replica_message(stats: ShardStats, group: Group) -> pb.ReplicaStatus:
     message = _status_message(stats.entry, stats.status)
     message.revision, message.is_catching_up = stats.revision, is_catching_up(group)
     message.keys, message.bytes = stats.stats["keys"], stats.stats["bytes"]
+    message.kept_bytes, message.kept_keys = stats.kept
     message.evicted = stats.stats["evicted_total"]
     return message
 

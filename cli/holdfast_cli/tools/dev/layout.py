@@ -251,7 +251,7 @@ def config_text(shape: Shape, node: int, data: Path) -> str:
             "",
         ]
     splits = ", ".join(_quoted(bytes_text(cut)) for cut in shape.splits)
-    lines += ["[[namespaces]]", 'name = "default"', 'eviction = "adaptive"', f"splits = [{splits}]", ""]
+    lines += ["[[namespaces]]", 'name = "default"', f"splits = [{splits}]", ""]
     return "\n".join(lines)
 
 

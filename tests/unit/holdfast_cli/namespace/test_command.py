@@ -92,7 +92,11 @@ def test_contradictory_options_are_refused_locally(words):
     ("words", "asked"),
     [
         (("--budget", "512MiB"), pb.SetNamespaceRequest(name="fleet", budget_bytes=512 << 20)),
-        (("--evict",), pb.SetNamespaceRequest(name="fleet", eviction=pb.Namespace.EVICTION_CLOCK)),
+        (
+            ("--evict",),
+            pb.SetNamespaceRequest(name="fleet", eviction="EVICTION_CLOCK", eviction_policy="default"),
+        ),
+        (("--eviction", "expiring"), pb.SetNamespaceRequest(name="fleet", eviction="EVICTION_EXPIRING")),
         (("--noevict",), pb.SetNamespaceRequest(name="fleet", eviction=pb.Namespace.EVICTION_NOEVICT)),
         (("--no-strict-ttl",), pb.SetNamespaceRequest(name="fleet", strict_ttl=False)),
         (("--replicas", "5", "--dry-run"), pb.SetNamespaceRequest(name="fleet", replicas=5, dry_run=True)),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from holdfast.errors import Reason
 from holdfast.types import Level
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
@@ -39,22 +40,22 @@ def settle(replica):
     raise AssertionError("the shard does not come to rest")
 
 
-def leader(name, capacity=100, *, state=None):
-    replica = Replica1(policy=Policy(budget_bytes=capacity * SIZE), state=state)
+def leader(name, capacity=100, *, state=None, eviction=Eviction.CLOCK):
+    replica = Replica1(policy=Policy(capacity * SIZE, eviction), state=state)
     replica.shard.want_eviction_policy(name)
     settle(replica)
     return replica
 
 
-def propose(replica, keys, value=VALUE):
-    told = replica.write(*(put(key, value, stamp_ms=replica.stamp_ms()) for key in keys))
+def propose(replica, keys, value=VALUE, ttl_ms=0):
+    told = replica.write(*(put(key, value, stamp_ms=replica.stamp_ms(), ttl_ms=ttl_ms) for key in keys))
     replica.turn()
     return told
 
 
-def store(replica, keys, value=VALUE, step=10):
+def store(replica, keys, value=VALUE, step=10, ttl_ms=0):
     for at in range(0, len(keys), step):
-        told = propose(replica, keys[at : at + step], value)
+        told = propose(replica, keys[at : at + step], value, ttl_ms)
         replica.group.committed()
         assert not any(result.error for result in told[0][0])
 
@@ -509,3 +510,64 @@ def test_overwrites_do_not_use_up_the_samples_of_reads(monkeypatch):
     store(replica, named(b"b", 10))
 
     assert b"a0000000" in held(replica)
+
+
+HOUR_MS = 3_600_000
+
+
+def survivors_of_a_scan(replica, ttl_ms):
+    """Reads some keys all the time, while many others are missed and stored once."""
+    hot = named(b"h", 20)
+    store(replica, hot, ttl_ms=ttl_ms)
+    for step in range(20):
+        cold = named(b"s", 10, step * 10)
+        read(replica, hot + cold)
+        store(replica, cold, ttl_ms=ttl_ms)
+    return held(replica)
+
+
+def test_keys_with_a_ttl_share_the_room_that_the_others_leave_like_a_cache_of_that_size():
+    mixed = leader("adaptive", 300, eviction=Eviction.EXPIRING)
+    store(mixed, named(b"p", 250))
+
+    survivors = survivors_of_a_scan(mixed, HOUR_MS)
+
+    assert survivors == set(named(b"p", 250)) | survivors_of_a_scan(leader("adaptive", 50), 0)
+    assert survivors >= set(named(b"h", 20))
+
+
+def test_a_key_that_gets_a_ttl_can_be_a_victim():
+    replica = leader("adaptive", 10, eviction=Eviction.EXPIRING)
+    store(replica, named(b"a", 9))
+    store(replica, named(b"t", 1), ttl_ms=HOUR_MS)
+    settle(replica)
+    store(replica, named(b"a", 2), ttl_ms=2 * HOUR_MS)
+    read(replica, named(b"t", 1))
+
+    store(replica, named(b"b", 2))
+
+    assert held(replica) == {*named(b"a", 7, 2), *named(b"t", 1), *named(b"b", 2)}
+
+
+def test_a_write_that_cannot_fit_beside_the_permanent_keys_evicts_nothing():
+    replica = leader("adaptive", 10, eviction=Eviction.EXPIRING)
+    store(replica, named(b"p", 7))
+    store(replica, named(b"t", 3), ttl_ms=HOUR_MS)
+    settle(replica)
+
+    told = propose(replica, named(b"b", 1), bytes(3 * SIZE))
+    replica.group.committed()
+
+    assert told[0][0][0].error == Reason.OUT_OF_SPACE
+    assert len(held(replica)) == 10
+
+
+def test_a_shard_whose_permanent_keys_exceed_a_lowered_budget_comes_to_rest():
+    replica = leader("adaptive", 100, eviction=Eviction.EXPIRING)
+    store(replica, named(b"p", 50))
+    store(replica, named(b"t", 50), ttl_ms=HOUR_MS)
+
+    replica.shard.want_policy(Policy(10 * SIZE, Eviction.EXPIRING))
+    settle(replica)
+
+    assert held(replica) == set(named(b"p", 50))

@@ -8,7 +8,7 @@ import sys
 from itertools import accumulate
 
 import pytest
-from holdfast_node.eviction.policies import DEFAULT, POLICIES
+from holdfast_node.eviction.policies import POLICIES
 
 from bench import textbook, written_first
 from bench.written_first import READ, READ_THROUGH, WRITE
@@ -67,7 +67,7 @@ def hit_ratio(name, trace):
     return 100 * (1 - textbook.replay(trace, missing_of, store) / len(trace))
 
 
-@pytest.mark.parametrize("name", sorted(POLICIES.keys() - {DEFAULT}))
+@pytest.mark.parametrize("name", sorted(POLICIES.keys() - {"adaptive"}))
 @pytest.mark.parametrize("trace", ["recent", "scans"])
 def test_a_policy_hits_as_its_textbook_version_does(name, trace):
     """Within 2 points, although it orders keys lazily and by a coarse time."""
@@ -90,7 +90,7 @@ def test_a_policy_hits_as_its_textbook_version_does(name, trace):
 )
 def test_the_default_beats_lru_unless_only_recency_counts(trace, gain):
     """And there it loses less than a point."""
-    assert hit_ratio(DEFAULT, TRACES[trace]) > textbook.hit_ratio("lru", TRACES[trace], CAPACITY) + gain
+    assert hit_ratio("adaptive", TRACES[trace]) > textbook.hit_ratio("lru", TRACES[trace], CAPACITY) + gain
 
 
 @pytest.mark.parametrize("load", written_first.LOADS)
@@ -99,7 +99,7 @@ def test_the_default_keeps_keys_that_are_written_first_as_lru_does(load, trace):
     """Within 2 points, alone and beside keys that are loaded after a miss."""
     reads = TRACES.get(trace, [])[:5000]
     batches = list(written_first.batches_of(written_first.LOADS[load], CAPACITY, reads, calls=40))
-    ours, lru = (written_first.hit_ratio(name, batches, CAPACITY) for name in (DEFAULT, None))
+    ours, lru = (written_first.hit_ratio(name, batches, CAPACITY) for name in ("adaptive", None))
 
     assert ours > lru - 2
 
@@ -108,7 +108,7 @@ def test_a_large_probation_does_not_cost_newer_protected_keys():
     """Sessions that had been read left while older keys waited on probation."""
     life = written_first.LOADS["checked sessions"]
     batches = list(written_first.batches_of(life, CAPACITY, TRACES["recent"], calls=40))
-    ours, lru = (written_first.hit_ratio(name, batches, CAPACITY) for name in (DEFAULT, None))
+    ours, lru = (written_first.hit_ratio(name, batches, CAPACITY) for name in ("adaptive", None))
 
     assert ours > lru - 0.5
 
@@ -123,14 +123,14 @@ def test_a_new_key_outlives_older_ones_that_were_never_read(kind):
     batches = calls(kind, 0, 450) + calls(WRITE, 1000, 380) + calls(READ, 1000, 380)
     counted = 380 + (450 if kind == READ_THROUGH else 0)
 
-    assert written_first.hit_ratio(DEFAULT, batches, CAPACITY) == pytest.approx(100 * 380 / counted)
+    assert written_first.hit_ratio("adaptive", batches, CAPACITY) == pytest.approx(100 * 380 / counted)
 
 
 def test_writes_that_nobody_reads_do_not_displace_keys_in_use():
     """Under LRU a bulk load empties the cache."""
     batches = calls(WRITE, 0, 300) + calls(READ, 0, 300) + calls(WRITE, 1000, 4000) + calls(READ, 0, 300)
 
-    assert written_first.hit_ratio(DEFAULT, batches, CAPACITY) == 100
+    assert written_first.hit_ratio("adaptive", batches, CAPACITY) == 100
 
 
 @pytest.mark.parametrize("name", POLICIES)
@@ -169,7 +169,7 @@ def size_of(thing):
 
 def test_the_default_takes_at_most_32_bytes_a_key():
     """Without the keys, which the shard holds anyway. A fixed 64 KiB are allowed for."""
-    policy, keys = POLICIES[DEFAULT](), keys_of(range(100_000, 135_000))
+    policy, keys = POLICIES["adaptive"](), keys_of(range(100_000, 135_000))
     for key in keys:
         while len(policy) >= 30_000:
             policy.step()

@@ -95,7 +95,7 @@ def test_policies_after_a_restart_come_from_new_metadata() -> None:
     cluster = planned_by_hand(budget_bytes=2 * MIB)
     cluster.led()
     node = cluster.nodes[1]
-    assert node.core.policy_of("default") == Policy(2 * MIB, Eviction.CLOCK, epoch=node.core.epoch)
+    assert node.core.policy_of("default") == Policy(2 * MIB, Eviction.EXPIRING, epoch=node.core.epoch)
     for other in cluster.on():
         other.kill()
 
@@ -105,7 +105,9 @@ def test_policies_after_a_restart_come_from_new_metadata() -> None:
     for number in (2, 3):
         cluster.nodes[number].start()
 
-    cluster.until(lambda: node.core.policy_of("default") == Policy(2 * MIB, epoch=node.core.epoch))
+    cluster.until(
+        lambda: node.core.policy_of("default") == Policy(2 * MIB, Eviction.EXPIRING, epoch=node.core.epoch)
+    )
     assert node.core.policy_of("none") is None
 
 

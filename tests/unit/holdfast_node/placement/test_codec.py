@@ -16,7 +16,7 @@ def test_a_field_that_the_message_lacks_is_not_lost_silently():
         read(Namespace, node_messages_pb2.NamespaceMetadata(eviction=1))
 
 
-@pytest.mark.parametrize("number", [0, 3])
+@pytest.mark.parametrize("number", [0, 4])
 def test_an_unknown_number_of_an_enum_is_refused(number):
     """A newer release may mean something by it."""
     with pytest.raises(ValueError, match="Eviction"):

@@ -24,7 +24,7 @@ import {
 import { namespaceBadge } from "../overview/findings.js";
 import { atLeast, figure, Gauge, shardLink, UNKNOWN } from "./cells.js";
 import { Nothing, OwnFindings } from "./sections.js";
-import { capacityOf, evicts, fullAt, RateStats, rateOf, sizeOf, sizeText } from "./usage.js";
+import { capacityOf, evicts, evictsExpiring, fullAt, RateStats, rateOf, sizeOf, sizeText } from "./usage.js";
 
 const COUNTERS_MS = 5000;
 // A key near the threshold of the samples comes and goes with every answer, so keys stay listed for a while.
@@ -178,12 +178,22 @@ function RealSize({ name }) {
   return html`<p class="muted">Limits count the logical size. One replica takes about ${size} of memory.</p>`;
 }
 
+function whenFull(row) {
+  if (evictsExpiring(row)) return "When it is full, it evicts keys that have a TTL, and then refuses writes";
+  return evicts(row) ? "When it is full, it evicts keys" : "When it is full, it refuses writes";
+}
+
+function evictionText(row) {
+  if (evictsExpiring(row)) return "Only keys with a TTL";
+  return evicts(row) ? row.namespace.evictionPolicy || "clock" : "Never";
+}
+
 function Limits({ row }) {
   const query = useCall("Placement/GetNamespaceFigures", { name: row.namespace.name }, { everyMs: COUNTERS_MS });
   const counters = query.isOld ? undefined : query.data;
   const refusals = refusalsOf(counters);
   const evictions = evictionsOf(counters);
-  return html`<${Card} title="Limits" description=${evicts(row) ? "When it is full, it evicts keys" : "When it is full, it refuses writes"}>
+  return html`<${Card} title="Limits" description=${whenFull(row)}>
     <div class="limits">${limitsOf(row, counters).map(limit)}</div>
     <${RealSize} name=${row.namespace.name} />
     ${evictions.length > 0 && html`<h3>Evicted since the nodes started</h3><${Facts} items=${evictions} />`}
@@ -197,7 +207,6 @@ function settingsOf(row) {
     shards,
     replicas,
     budgetBytes,
-    evictionPolicy,
     strictTtl,
     leases,
     uncompressed,
@@ -213,7 +222,7 @@ function settingsOf(row) {
     ["Shards", html`<a href=${href("shards", { namespace: name })}>${format.plural(shards, "shard")}</a>`],
     ["Replicas", format.count(replicas ?? null)],
     !row.namespace.limits?.bytes && ["Budget of a shard", format.bytes(budgetBytes)],
-    ["Eviction", evicts(row) ? evictionPolicy || "clock" : "Never"],
+    ["Eviction", evictionText(row)],
     ["Strict TTL", strictTtl ? "Yes" : "No"],
     ["Leases", leases ? "Yes" : "No"],
     ["Compression", uncompressed ? "Off" : "Where it pays"],

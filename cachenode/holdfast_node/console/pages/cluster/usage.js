@@ -31,6 +31,9 @@ export const capacityOf = ({ namespace }) =>
 
 export const evicts = ({ namespace }) => namespace.eviction !== "EVICTION_NOEVICT";
 
+/** Whether the namespace evicts only the keys that have a TTL. */
+export const evictsExpiring = ({ namespace }) => namespace.eviction === "EVICTION_EXPIRING";
+
 /** The share of its capacity that deserves a warning. A cache that evicts is meant to be full. */
 export const fullAt = (row) => (evicts(row) ? Infinity : 0.9);
 

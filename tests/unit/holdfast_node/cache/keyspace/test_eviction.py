@@ -118,3 +118,15 @@ def test_the_hand_starts_again_after_the_last_key() -> None:
         assert state.key_count == 4
     evicted = [event.key for event in state.events_after(0) if event.kind == EventKind.EVICTED]
     assert len(evicted) == len(set(evicted)) == 8
+
+
+def test_a_named_victim_stays_if_it_has_lost_its_ttl_since_it_was_chosen() -> None:
+    state = State(Policy(3 * SIZE, Eviction.EXPIRING))
+    for key in (b"k0", b"k1"):
+        put(state, key, bytes(10), ttl_ms=60_000)
+    victims = commands.Victims([b"k0", b"k1"], [], is_all=True)
+    put(state, b"k0", bytes(10))
+
+    state.apply(commands.encode_batch(STAMP, runs=(), victims=victims))
+
+    assert keys_of(state) == [b"k0"]

@@ -37,7 +37,7 @@ class Limited(Cores):
     def counts(self) -> list[int]:
         return [state.key_count for state in self.states()]
 
-    def load(self, letters: str, count: int, size: int = SIZE) -> Counter[int]:
+    def load(self, letters: str, count: int, size: int = SIZE, ttl_ms: int = 0) -> Counter[int]:
         """Sends a frame of new keys for each letter, all at once. Returns how often each error occurred."""
         told: list[Any] = []
         groups = [max((r.start, r.group) for r in self.rows() if r.start <= c.encode())[1] for c in letters]
@@ -45,7 +45,8 @@ class Limited(Cores):
             shard = node.shard(group)
             keys = [f"{letter}{self.written + i:05}".encode() for i in range(count)]
             self.written += count
-            data = [put(key, bytes(size - 70), stamp_ms=shard.stamp_ms()).SerializeToString() for key in keys]
+            puts = [put(key, bytes(size - 70), stamp_ms=shard.stamp_ms(), ttl_ms=ttl_ms) for key in keys]
+            data = [each.SerializeToString() for each in puts]
             ops = list(map(decode_operation, data))
             shard.write(b"", 0, data, ops, node.monotonic() + 5, lambda results, _: told.append(results))
         self.until(lambda: len(told) == len(letters))

@@ -147,3 +147,43 @@ def test_a_refusal_below_the_limit_names_what_other_shards_have_reserved():
     assert "holds 0 keys" in below
     assert "reserved 10 more keys" in below
     assert "reserved" not in at_limit
+
+
+HOUR_MS = 3_600_000
+
+
+def store_with_retries(cluster, letter, count):
+    """Stores keys without a TTL, retries after BUSY as a client does, and returns how many have fitted."""
+    stored = 0
+    for _ in range(100):
+        outcomes = cluster.load(letter, min(20, count - stored))
+        stored += outcomes[OK]
+        if stored == count or outcomes[FULL]:
+            return stored
+        cluster.rest(0.2)
+    raise AssertionError("the writes are neither stored nor refused")
+
+
+@pytest.mark.parametrize("limit", [{"max_bytes": 400 * SIZE}, {"max_keys": 400}])
+def test_keys_without_a_ttl_take_the_room_of_all_others_in_any_shard_and_only_then_are_refused(limit):
+    cluster = Limited(eviction="expiring", **limit)
+    for _ in range(5):
+        assert cluster.load("abcdefgh", 10, ttl_ms=HOUR_MS) == {OK: 80}
+
+    assert store_with_retries(cluster, "a", 300) == 300
+    assert store_with_retries(cluster, "h", 200) == 100
+
+    assert cluster.counts() == [300, 0, 0, 0, 0, 0, 0, 100]
+    assert "keys without a TTL take" in cluster.results[-1].message
+
+
+@pytest.mark.parametrize("limit", [{"max_bytes": 400 * SIZE}, {"max_keys": 400}])
+def test_a_cache_gets_the_room_that_the_permanent_keys_of_another_shard_leave(limit):
+    cluster = Limited(eviction="expiring", **limit)
+    assert store_with_retries(cluster, "a", 360) == 360
+
+    for _ in range(20):
+        assert cluster.load("h", 10, ttl_ms=HOUR_MS) == {OK: 10}
+        cluster.rest(0.1)
+
+    assert cluster.counts() == [360, 0, 0, 0, 0, 0, 0, 40]

@@ -5,11 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast.errors import HoldfastError, Reason
 from holdfast.units import Units
 from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.cache.seal import Target
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.placement.admin_plans import AdminPlanner
 from holdfast_node.placement.cluster import (
     PLANNING_BOUNDS,
@@ -132,11 +134,13 @@ def test_a_cordon_has_an_end() -> None:
 
 def test_a_new_namespace_has_defaults() -> None:
     """Given values replace them."""
-    usual = Namespace("jobs")
-    assert convert.requested_namespace(pb.Namespace(name="jobs")) == usual
+    usual = Namespace("jobs", eviction=Eviction.EXPIRING, eviction_policy="adaptive")
+    assert convert.requested_namespace(pb.Namespace(name="jobs"), LEVEL_MAX) == usual
+    assert convert.requested_namespace(pb.Namespace(name="jobs"), LEVEL_MIN) == Namespace("jobs")
     asked = convert.requested_namespace(
         pb.Namespace(name="jobs", budget_bytes=5 << 20, eviction=2, strict_ttl=True, replicas=1, unit_parts=2,
-                     unit_separator=b":", hashed=True)
+                     unit_separator=b":", hashed=True),
+        LEVEL_MAX,
     )  # fmt: skip
     assert (asked.budget_bytes, asked.eviction, asked.strict_ttl) == (5 << 20, Eviction.NOEVICT, True)
     assert (asked.replicas, asked.units) == (1, Units(2, b":", hashed=True))
@@ -144,7 +148,7 @@ def test_a_new_namespace_has_defaults() -> None:
     message = convert.namespace_message(asked, shards, {5: ShardLoad(1, 3, 4)})
     assert (message.name, message.keys, message.bytes, message.shards) == ("jobs", 3, 4, 2)
     assert message.uncounted_shards == 1
-    assert convert.requested_namespace(message) == asked
+    assert convert.requested_namespace(message, LEVEL_MAX) == asked
 
 
 @pytest.mark.parametrize(
@@ -156,7 +160,7 @@ def test_a_new_namespace_has_defaults() -> None:
 )
 def test_an_invalid_namespace_is_refused(fields: dict[str, Any], field: str) -> None:
     """The error names the field, and nothing is proposed."""
-    error = refusal(lambda: convert.requested_namespace(pb.Namespace(name="jobs", **fields)))
+    error = refusal(lambda: convert.requested_namespace(pb.Namespace(name="jobs", **fields), LEVEL_MAX))
 
     assert (error.reason, error.field) == (Reason.INVALID, field)
 
@@ -213,7 +217,9 @@ def test_the_default_policy_is_stored_by_its_name_and_clock_by_none() -> None:
     """The error for an unknown name lists the known."""
 
     def stored(name: str) -> str:
-        return convert.requested_namespace(pb.Namespace(name="jobs", eviction_policy=name)).eviction_policy
+        return convert.requested_namespace(
+            pb.Namespace(name="jobs", eviction_policy=name), LEVEL_MAX
+        ).eviction_policy
 
-    assert [stored(name) for name in ("default", "clock", "", "lru")] == ["adaptive", "", "", "lru"]
+    assert [stored(name) for name in ("default", "clock", "", "lru")] == ["adaptive", "", "adaptive", "lru"]
     assert "adaptive, lru, lfu" in refusal(lambda: stored("arc")).message
