@@ -212,6 +212,7 @@ class PlacementService:
             message.revision = state.revision
             message.keys = state.key_count
             message.bytes = state.byte_count
+            message.kept_bytes, message.kept_keys = state.kept()
             yield
 
     def _shards_here(self, groups: Collection[int] = ()) -> Iterator[tuple[Shard, Group]]:
