@@ -125,7 +125,11 @@ func (c *cacheCore) read(ctx context.Context, l *lookup) (stored *pb.Result, _ *
 			k = newGetCall(l.key, Linearizable)
 			failure = c.client.do(ctx, k)
 		}
-		if failure == nil && k.servedAt != pb.Level_LEVEL_ANY { // No invalidation reaches a former primary.
+		// No invalidation reaches a former primary. It refuses the read, or in 0.7.0 answers at the level ANY.
+		if failure != nil && failure.Reason == pb.Reason_REASON_READ_ONLY {
+			return nil
+		}
+		if failure == nil && k.servedAt != pb.Level_LEVEL_ANY {
 			stored = k.result
 		}
 		return failure

@@ -8,6 +8,7 @@ Invariants:
 
 - The parts keep the form that direct subscriptions use, so either mechanism can resume from the other.
 - The subscriptions continue until the relay has taken over, so a shard that is down delays no other shard.
+- A snapshot ends only at the node's `caught_up`. Until then it may lack acknowledged writes.
 - A relay keeps neither the watch nor the client alive.
 """
 
@@ -240,16 +241,21 @@ class WatchRelay:
         )
         events = self._by_part(watch.events_in(response), watch)
         for part, chunk in parts:
-            part.attempts, part.tried, part.refused_at = 0, 0, None
+            part.attempts, part.tried, part.was_refused = 0, 0, False
             if any(not places.intersect(part.keys).is_empty() for places in forgotten):
                 part.point, part.in_snapshot = None, False
                 self._in_snapshot.add(part)
-            caught_up = bool(chunk.group) and part in self._in_snapshot
+            caught_up = response.caught_up and part in self._in_snapshot
             if watch.shows_events and (part in events or caught_up):
                 self._add_to_seen(response, part)
+            if part not in self._in_snapshot:
+                _feed(watch, part, events.get(part, []), _watch_point(chunk, point))
+            elif part in events:
+                watch.begin_snapshot(part)
+                watch.feed(part, events[part], None)
             if caught_up:
                 self._in_snapshot.remove(part)
-            _feed(watch, part, events.get(part, []), _watch_point(chunk, point), caught_up=caught_up)
+                watch.feed(part, (), _watch_point(chunk, point), caught_up=True)
             part.paused |= watch.is_full(part)
 
     def _by_part(self, events: list[Event], watch: Watch) -> dict[WatchPart, list[Event]]:
@@ -293,12 +299,10 @@ def _filled_up(own: list[RangePoint], present: list[RangePoint]) -> list[RangePo
     return [*before, *own, *behind]
 
 
-def _feed(
-    watch: Watch, part: WatchPart, events: list[Event], point: WatchPoint | None, *, caught_up: bool
-) -> None:
+def _feed(watch: Watch, part: WatchPart, events: list[Event], point: WatchPoint | None) -> None:
     """Passes a relayed response's events to a watch, even if they span a shard split or merge."""
     if point is not None and part.point is not None and point.group != part.point.group:
         watch.feed(part, events, None)  # their group is not known, so no point can lie between them
         watch.feed(part, (), point)
-    elif events or caught_up or (point is not None and part.point != part.here(point)):
-        watch.feed(part, events, point, caught_up=caught_up)
+    elif events or (point is not None and part.point != part.here(point)):
+        watch.feed(part, events, point)

@@ -9,7 +9,7 @@ Invariants:
   permanent.
 - If the part's shard was split, merged or moved, the part continues immediately at the groups that serve its
   keys now. It is split into several parts if necessary.
-- A part accepts a possibly stale snapshot only after replicas have refused a current one for `MAJORITY_S`.
+- A part accepts a snapshot only from a replica that has proven that it is up to date.
 - If one of a watch's shards has no reachable replica, `_watch_relay.py` serves the whole watch.
 - The session records an event's token before the event is passed to the watch.
 
@@ -45,8 +45,6 @@ from holdfast.watch import Watch, WatchPart
 
 MESSAGE_TIMEOUT_S: Final = 16.0  # three missed progress points
 PROBE_AFTER_S: Final = 0.9  # probe a node that has sent nothing on any stream for this long
-MAJORITY_S: Final = 3.0
-"""How long a part looks for a current snapshot. A node that has failed is dialled again within that time."""
 DROPPED_S: Final = 0.05
 MAP_WAITS_MAX: Final = 3  # how many map refreshes to wait for a missing namespace
 _CALLER: Final = 3  # stack level of the code that dropped the last reference, above `weakref.finalize`
@@ -220,7 +218,7 @@ class WatchSubscriptions:
         if watch.shows_events and (response.events or response.caught_up):
             self._add_to_seen(stream, part, response)
         if response.events or point is not None or response.caught_up:
-            part.attempts, part.tried, part.refused_at = 0, 0, None
+            part.attempts, part.tried, part.was_refused = 0, 0, False
             watch.feed(part, watch.events_in(response), point, caught_up=response.caught_up)
         if response.HasField("cancelled"):
             self._cancelled(stream, part, watch, response)
@@ -242,8 +240,8 @@ class WatchSubscriptions:
         if failure.reason is Reason.UNAUTHENTICATED and stream.end_if_token_changed():
             return
         stream.remove(part)
-        if failure.reason is Reason.NO_QUORUM and not last.HasField("point") and part.refused_at is None:
-            part.refused_at = self._loop.time()
+        if failure.reason is Reason.NO_QUORUM and not last.HasField("point"):
+            part.was_refused = True
         if failure.reason is Reason.COMPACTED and watch.or_snapshot:
             part.point = None
             failure = error(Reason.STOPPED, f"it starts again with a snapshot: {failure}")
@@ -354,7 +352,7 @@ class WatchSubscriptions:
 
 def _is_new(part: WatchPart) -> bool:
     """Returns whether a watch part has no resume point yet, and so would miss changes while waiting."""
-    return part.point is None and part.seen is None and not part.in_snapshot and part.refused_at is None
+    return part.point is None and part.seen is None and not part.in_snapshot and not part.was_refused
 
 
 async def _start_when_connected(
@@ -446,7 +444,7 @@ class WatchStream:
                 watch.keys_only,
                 places,
                 with_token=watch.shows_events,
-                needs_majority=part.refused_at is None or self._loop.time() < part.refused_at + MAJORITY_S,
+                needs_majority=True,
             )
         )
 

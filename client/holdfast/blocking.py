@@ -89,6 +89,7 @@ class BlockingWatch(WatchAdapter[Event | Mark]):
 
     def __init__(self, thread: LoopThread, watch: Watch, client: BlockingClient | None = None) -> None:
         super().__init__(thread, watch, client)
+        thread.run(watch.__aenter__())
 
     @property
     def points(self) -> tuple[WatchPoint, ...]:

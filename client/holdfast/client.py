@@ -736,8 +736,8 @@ class Client:
             prefix: Watch the keys with this prefix.
             start: The start of the range (inclusive), instead of `prefix`.
             end: The end of the range (exclusive), instead of `prefix`.
-            from_: The `points` of an earlier watch to resume from. By default the watch starts when the shard
-                accepts it, which takes a moment.
+            from_: The `points` of an earlier watch to resume from. By default the watch has every change
+                from the start of its `async with` block, or on a blocking client from this call's return.
             or_snapshot: If `from_` is missing or too old, first deliver all existing keys as `SNAPSHOT`
                 events between two `Mark` items. Otherwise a `from_` that is too old fails with reason
                 `COMPACTED`.
@@ -753,6 +753,7 @@ class Client:
             or_snapshot=or_snapshot,
             with_previous=with_previous,
             keys_only=keys_only,
+            timeout_s=self._timeout(None),
         )
 
     # ---- the session ----

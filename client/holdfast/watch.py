@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
@@ -35,6 +36,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, Self
 from holdfast._process import fork_guard
 from holdfast._process.home_loop import HomeLoop, running_loop
 from holdfast._shared.protocol import wire
+from holdfast._shared.retry import not_started
 from holdfast.errors import HoldfastError, InvalidTypeError, Reason
 from holdfast.keys import KeyRange
 from holdfast.token import other_origin
@@ -100,9 +102,9 @@ class WatchPart:
         "pieces",
         "point",
         "proven_ms",
-        "refused_at",
         "seen",
         "tried",
+        "was_refused",
     )
 
     def __init__(
@@ -121,7 +123,7 @@ class WatchPart:
         self.paused = False
         self.attempts = 0
         self.tried = 0
-        self.refused_at: float | None = None  # when its snapshot was first refused for lack of a majority
+        self.was_refused = False  # its snapshot waits for a majority
         self.node = 0
 
     @property
@@ -164,7 +166,8 @@ class Watch:
     """An async iterator over the changes to a range of keys. Create it with `Client.watch`.
 
     It yields an `Event` for each change and, with `or_snapshot`, a `Mark` at each end of a snapshot. Close
-    it, or use it in an `async with` statement.
+    it, or use it in `async with`. For a watch from now, that waits until every shard has accepted it, or
+    raises `DeadlineError` after the client's timeout.
     """
 
     shows_events = True
@@ -180,6 +183,7 @@ class Watch:
         or_snapshot: bool = False,
         with_previous: bool = False,
         keys_only: bool = False,
+        timeout_s: float = math.inf,
     ) -> None:
         self.namespace = namespace
         self.keys = keys
@@ -189,6 +193,7 @@ class Watch:
         self.keys_only = keys_only
         self.parts: list[WatchPart] = []
         self._driver = driver
+        self._timeout_s = timeout_s
         self._given = tuple(points)
         # Buffer: the item, its part, and the point that is reached when the caller has taken the item.
         self._items: deque[tuple[Event | Mark | None, WatchPart, WatchPoint | None]] = deque()
@@ -276,9 +281,8 @@ class Watch:
             point = point if caught_up else None  # already received before
         changes = [event for event in events if event.kind is not EventKind.SNAPSHOT]
         snapshot = [event for event in events if event.kind is EventKind.SNAPSHOT]
-        if (snapshot or caught_up) and not part.in_snapshot:
-            part.in_snapshot = True
-            self._mark(part, MarkKind.SNAPSHOT_BEGINS, None)
+        if snapshot or caught_up:
+            self.begin_snapshot(part)
         for event in snapshot:
             self._items.append((event, part, None))
         if point is not None:
@@ -297,6 +301,12 @@ class Watch:
         if point is not None and not part.in_snapshot:
             part.point = point
         self._notify()
+
+    def begin_snapshot(self, part: WatchPart) -> None:
+        """Marks the start of the part's snapshot, unless it has begun."""
+        if not part.in_snapshot:
+            part.in_snapshot = True
+            self._mark(part, MarkKind.SNAPSHOT_BEGINS, None)
 
     def _append(self, part: WatchPart, changes: list[Event], point: WatchPoint | None) -> None:
         """Adds change events to the watch's buffer in order.
@@ -352,12 +362,15 @@ class Watch:
                 raise StopAsyncIteration
             if self._failure is not None:
                 raise self._failure
-            self._arrived = asyncio.get_running_loop().create_future()
-            _awaited.add(self)
-            try:
-                await self._arrived
-            finally:
-                _awaited.discard(self)
+            await self._wait_for_driver()
+
+    async def _wait_for_driver(self) -> None:
+        self._arrived = asyncio.get_running_loop().create_future()
+        _awaited.add(self)
+        try:
+            await self._arrived
+        finally:
+            _awaited.discard(self)
 
     def _has_seen(self, part: WatchPart, item: Event | Mark | None, seen: WatchPoint | None) -> None:
         if seen is not None:
@@ -377,7 +390,23 @@ class Watch:
             self._items.clear()
             self._notify()
 
+    @property
+    def _may_miss_writes(self) -> bool:
+        """Whether the watch starts from now, and a shard has not yet said where that is."""
+        if self.or_snapshot or self._given or self.over:
+            return False
+        return not self.parts or any(part.point is None for part in self.parts)
+
     async def __aenter__(self) -> Self:
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                while self._may_miss_writes:
+                    await self._wait_for_driver()
+        except TimeoutError:
+            raise not_started(self._timeout_s) from None
+        finally:
+            if self._may_miss_writes:
+                await self.aclose()
         return self
 
     async def __aexit__(

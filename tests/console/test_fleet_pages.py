@@ -424,10 +424,10 @@ def test_a_namespace_that_takes_no_writes_offers_no_change(page, node):
     node.call("Mirrors/SetSuccessor", namespace="moved", peer=MARKUP)
     page.goto(node.url("devices?namespace=moved&device=lamp"))
     expect(page.get_by_text("The other cluster is")).to_contain_text(MARKUP)
-    expect(row(page, "Fields", "level")).to_be_visible()
+    expect(page.get_by_text("has a successor").first).to_be_visible()
     expect(page.get_by_role("button", name=re.compile("Change|Add"))).to_have_count(0)
     page.goto(node.url("keys?namespace=moved&key=plain"))
-    expect(page.locator("pre")).to_have_text("value")
+    expect(page.get_by_text("has a successor").first).to_be_visible()
     expect(page.get_by_role("button", name=re.compile("Change|Delete"))).to_have_count(0)
 
 

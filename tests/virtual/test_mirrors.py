@@ -31,7 +31,6 @@ from tests.virtual.mirrors import CONSUMER, PRIMARY, pair_in
 from tests.virtual.other_clusters import OTHER, second_cluster
 from tests.virtual.scenarios import with_cluster
 from tests.virtual.stubs import error_in, error_of
-from tests.virtual.world import until
 
 pytestmark = pytest.mark.slow
 
@@ -177,7 +176,7 @@ async def test_devices_miss_nothing_in_the_mirror_or_on_the_way_back(cluster):
     eu, us, valve = pair.source.devices, pair.mirror.devices, Valve()
     await pair.follow()
     for number in range(4):
-        await eu.update("valve", {f"field{number}": number})
+        await eu.update("valve", {f"field{number}": number}, replace=number == 0)
         await valve.sync(eu)
         await eu.update("valve", {f"field{number}": None, "mode": number})
         await pair.round()
@@ -202,7 +201,7 @@ async def test_devices_miss_nothing_in_the_mirror_or_on_the_way_back(cluster):
         await anext(watch)
         await pair.call("SetSuccessor", namespace="eu", peer="us")
         assert (await refusal(anext(watch))).reason is Reason.READ_ONLY
-    assert (await pair.source.get("only-here")).served.age_ms is None
+    assert (await pair.source.get("only-here", level=Level.ANY)).served.age_ms is None
     await pair.consume(drop_consumer=CONSUMER, discard_changes=True)
     back = pair.reversed()
     await back.follow(overwrite=True)
@@ -237,7 +236,73 @@ async def test_a_device_has_the_age_of_its_mirror_at_every_level(cluster):
         too_old = await error_of(get("us", level=Level.BOUNDED, bound_ms=1000, fetch=fetch))
         assert too_old.reason == Reason.LAGGING
     await pair.call("SetSuccessor", namespace="eu", peer="us")
-    assert [(await get("eu", **fields)).age_ms for fields in levels] == [2**32 - 1] * 2
+    assert (await get("eu", level=Level.ANY)).age_ms == 2**32 - 1
+
+
+@pytest.mark.parametrize("silence_ms", [0, 1000])
+@with_cluster()
+async def test_a_source_that_may_have_a_successor_serves_only_the_level_any(cluster, silence_ms):
+    """Every other read names the successor, whether it is known or the mirror has only been silent."""
+    pair = await pair_in(cluster, eviction="noevict")
+    old, stubs, successor = pair.source, cluster.stubs(1), "us at us-1:7400"
+    await pair.follow()
+    await old.put("key", "old")
+    await old.devices.update("valve", {"mode": 1})
+    await pair.call("SetSuccessor", namespace="eu", peer=successor, silence_ms=silence_ms)
+    await asyncio.sleep(1.1)
+
+    key = {"namespace": "eu", "key_text": "key"}
+    reads = (
+        old.get("key"),
+        old.get("absent"),
+        old.get("key", level=Level.SESSION),
+        old.get_many(["key", "absent"]),
+        old.scan_page(),
+        old.devices.get("valve"),
+        old.devices.get("valve", level=Level.SESSION),
+        old.devices.get_desired("valve"),
+        old.devices.sync("valve"),
+        old.devices.get_schema(),
+        old.devices.count(),
+        anext(old.devices.list()),
+    )
+    for read in reads:
+        problem = await refusal(read)
+        assert (problem.reason, successor in problem.message) == (Reason.READ_ONLY, True)
+    assert (await refusal(stubs.cache.Get(cache_pb2.GetRequest(key=key)))).reason is Reason.READ_ONLY
+    assert (await refusal(old.get("key", bound_ms=600_000, timeout_s=1))).reason is Reason.LAGGING
+    assert (await old.get("key", level=Level.ANY)).value == b"old"
+    assert (await stubs.cache.Load(cache_pb2.LoadRequest(key=key))).state == cache_pb2.LoadResponse.STATE_LOAD
+    page = await pair.round()
+    assert (page.is_fenced, len(page.changes)) == (True, 2), "its queue can still be drained"
+
+
+@with_cluster()
+async def test_an_old_primary_ends_its_watches_and_starts_none(cluster):
+    """A new snapshot would be called complete, and no change would ever follow it."""
+    pair = await pair_in(cluster, eviction="noevict")
+    old, successor = pair.source, "us at us-1:7400"
+    request = cache_pb2.WatchPrefixRequest(namespace="eu", or_snapshot=True)
+
+    async def drain(items):
+        async for _ in items:
+            pass
+
+    def watches():
+        return (
+            old.watch(),
+            old.watch(or_snapshot=True),
+            old.devices.watch_fleet(),
+            cluster.stubs(1).watch.WatchPrefix(request),
+        )
+
+    running = [asyncio.ensure_future(drain(each)) for each in watches()]
+    await asyncio.sleep(1)
+    await pair.call("SetSuccessor", namespace="eu", peer=successor)
+
+    for ending in (*running, *map(drain, watches())):
+        problem = await refusal(ending)
+        assert (problem.reason, successor in problem.message) == (Reason.READ_ONLY, True)
 
 
 @with_cluster(1)
@@ -330,12 +395,10 @@ async def test_a_source_with_a_successor_is_no_measure_of_age_and_reopens_with_h
 
     await pair.call("Promote")
     fence = (await pair.mirror.put("lock", "")).revision
+    await pair.call("SetSuccessor", namespace="eu")
     async with pair.source.watch(prefix="lock") as watch:
-        change = asyncio.ensure_future(anext(watch))
-        await until(lambda: watch.points, "the watch has begun")
-        await pair.call("SetSuccessor", namespace="eu")
         assert (await pair.source.put("lock", "")).revision > fence
-        assert (await change).revision > fence
+        assert (await anext(watch)).revision > fence
 
 
 def loading(value):

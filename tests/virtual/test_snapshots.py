@@ -1,4 +1,4 @@
-"""A watch gets a current snapshot if some replica has one, and starts even if none has."""
+"""A watch gets a current snapshot if some replica has one, and calls no other one complete."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ pytestmark = pytest.mark.slow
 NEW = {b"k": b"new"}
 
 
-async def snapshot_of(client):
+async def snapshot_of(client, timeout_s=15):
     values = {}
-    async with client.watch(or_snapshot=True) as watch, asyncio.timeout(15):
+    async with client.watch(or_snapshot=True) as watch, asyncio.timeout(timeout_s):
         async for item in watch:
             if isinstance(item, holdfast.Event):
                 values[item.key] = item.value
@@ -122,14 +122,41 @@ def break_nodes(cluster, numbers, fault):
 
 @pytest.mark.parametrize("fault", ["killed", "frozen", "apart"])
 @with_cluster()
-async def test_without_a_majority_the_sdk_takes_the_snapshot_that_it_can_get(cluster, fault):
+async def test_without_a_majority_the_sdk_does_not_catch_up(cluster, fault):
     client = await cluster.client()
-    await client.put("k", "new")
-    await asyncio.sleep(1)
+    await leave_node_1_behind(cluster)
     break_nodes(cluster, [2, 3], fault)
     await asyncio.sleep(3)
 
-    assert [await snapshot_of(client) for _ in range(3)] == [NEW] * 3
+    with pytest.raises(TimeoutError):
+        await snapshot_of(client)
+
+
+@pytest.mark.parametrize("is_relayed", [False, True])
+@with_cluster(4)
+async def test_a_snapshot_from_an_outage_ends_with_every_acknowledged_write(cluster, is_relayed):
+    await cluster.create("far", replicas=3)
+    behind, *others = nodes_of((await cluster.shards("far"))[0])
+    (stranger,) = set(cluster.numbers) - {behind, *others}
+    endpoints = tunnel_to(cluster, stranger) if is_relayed else cluster.endpoints
+    client = await cluster.client("far", endpoints=endpoints)
+    await client.put_many({"k": "old", "deleted": "old"})
+    await asyncio.sleep(1)
+    cluster.links.cut(apart := between([behind], others))
+    await asyncio.sleep(5)
+    await client.put("k", "new")
+    await client.delete("deleted")
+    for number in others:
+        cluster.nodes[number].pause()
+
+    snapshot = asyncio.ensure_future(snapshot_of(client, 90))
+    await asyncio.sleep(30)
+    assert not snapshot.done()
+    cluster.links.restore(apart)
+    for number in others:
+        cluster.nodes[number].resume()
+
+    assert {key: value for key, value in (await snapshot).items() if value is not None} == NEW
 
 
 @pytest.mark.parametrize("has_replica", [True, False])
@@ -157,8 +184,9 @@ async def test_a_prefix_watch_gets_its_keys_at_any_moment_of_an_outage(cluster, 
 
 
 @with_cluster()
-async def test_without_a_majority_a_watch_gets_its_snapshot_and_then_ends_with_its_point(cluster):
-    written = await cluster.stubs(1).put("k", "v")
+async def test_without_a_majority_a_client_gets_no_snapshot_that_calls_itself_complete(cluster):
+    """It does not have to ask for that."""
+    await cluster.stubs(1).put("k", "v")
     await asyncio.sleep(1)
     for node in cluster.others(1):
         node.kill()
@@ -166,7 +194,6 @@ async def test_without_a_majority_a_watch_gets_its_snapshot_and_then_ends_with_i
 
     call = cluster.stubs(1).watch.Watch()
     await call.write(pb.WatchRequest(watch=1, start=pb.WatchStart(range=pb.KeyRange(), or_snapshot=True)))
-    snapshot, last = await call.read(), await call.read()
+    response = await call.read()
     call.cancel()
-    assert ([event.key for event in snapshot.events], snapshot.caught_up) == ([b"k"], True)
-    assert (last.cancelled.reason, last.point.revision) == (types_pb2.REASON_NO_QUORUM, written.revision)
+    assert (response.cancelled.reason, response.caught_up) == (types_pb2.REASON_NO_QUORUM, False)

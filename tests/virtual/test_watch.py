@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from holdfast.errors import HoldfastError, Reason
+from holdfast.errors import DeadlineError, HoldfastError, Reason
 from holdfast.types import Event, EventKind, MarkKind
 
 from tests.virtual.scenarios import paused, with_cluster
@@ -115,6 +115,24 @@ async def test_a_watch_resumes_at_the_points_of_another(cluster):
     await numbers.write(10)
     async with other.watch(prefix="n/", from_=points) as resumed:
         await check_numbers(resumed, first + 10, numbers.written)
+
+
+@with_cluster()
+async def test_a_watch_has_every_write_from_the_start_of_its_block(cluster):
+    """Its client is still connecting, while the writer's connection is ready."""
+    writer = await cluster.client()
+    await writer.put("other", "")
+    async with (await cluster.client()).watch(prefix="k") as watch:
+        await writer.put("k", "first")
+        assert (await taken(watch, 1))[0].value == b"first"
+
+
+@with_cluster(1)
+async def test_a_watch_that_cannot_begin_fails_after_the_timeout(cluster):
+    client = await cluster.client()
+    with paused(cluster.nodes[1]), pytest.raises(DeadlineError, match="could start the watch"):
+        async with client.watch():
+            pass
 
 
 @with_cluster()

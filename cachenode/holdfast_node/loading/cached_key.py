@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from holdfast.errors import ConditionFailedError, Reason, error
+from holdfast.errors import ConditionFailedError, HoldfastError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
-from holdfast.v1.types_pb2 import LEVEL_LINEARIZABLE
+from holdfast.v1.types_pb2 import LEVEL_ANY, LEVEL_LINEARIZABLE
 
 from holdfast_node.loading.tickets import Ticket
 from holdfast_node.requests.call import Call, Step
@@ -15,6 +15,7 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.request import RequestSpec, Success, for_gets
 
 _LINEARIZABLE: Final = pb.Get(level=LEVEL_LINEARIZABLE)
+_ANY: Final = pb.Get(level=LEVEL_ANY)
 
 
 class CachedKey:
@@ -53,7 +54,13 @@ class CachedKey:
         return ticket.encode(self.namespace, self.key)
 
     async def read(self) -> Success:
-        return await self._ask(for_gets(self.namespace, _LINEARIZABLE), self.key)
+        """Reads the key linearizably, or at the level ANY on an old primary, whose values are never hits."""
+        try:
+            return await self._ask(for_gets(self.namespace, _LINEARIZABLE), self.key)
+        except HoldfastError as refusal:
+            if refusal.reason is not Reason.READ_ONLY:
+                raise
+        return await self._ask(for_gets(self.namespace, _ANY), self.key)
 
     async def replace(self, revision: int, value: bytes, ttl_ms: int) -> Success | None:
         """Writes a value that write-behind ignores. Returns None if the key has another revision."""

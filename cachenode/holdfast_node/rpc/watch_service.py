@@ -39,6 +39,7 @@ from holdfast_node.requests.outbox import Outbox, Outboxes
 from holdfast_node.requests.unsent import STALLED_S
 from holdfast_node.requests.watch_link import relay
 from holdfast_node.rpc import convert
+from holdfast_node.rpc.callbacks import result_of
 from holdfast_node.rpc.prefix.feeds import Feeds
 from holdfast_node.rpc.prefix.watch import PrefixWatch, Rewrite
 from holdfast_node.rpc.text import events_with_text
@@ -267,7 +268,7 @@ class WatchStream:
         if self._context.closing:
             raise error(Reason.STOPPED, "the node is shutting down")
 
-    async def _start(self, number: int, start: pb.WatchStart) -> None:
+    async def _start(self, number: int, start: pb.WatchStart, *, has_asked_leader: bool = False) -> None:
         self._check_capacity(number)
         routing, namespace = self._context.routing, start.namespace or DEFAULT_NAMESPACE
         if self._context.authorizer.is_active:
@@ -284,8 +285,11 @@ class WatchStream:
             raise shard
         if (behind := shard.lag.refusal()) is not None and behind.reason is Reason.LAGGING:
             raise behind
-        if start.or_snapshot:
-            shard.check_complete()
+        if shard.successor_refusal() and not has_asked_leader:  # it is final, and the fence may be lifted
+            await result_of(shard.prove)
+            await self._start(number, start, has_asked_leader=True)
+            return
+        shard.check_watch(or_snapshot=start.or_snapshot)
         point = self._point_of(start, shard)
         watch = _Watch(number, shard, scan, start)
         if counted_in is not None:
@@ -296,7 +300,7 @@ class WatchStream:
             point=point,
             among=among,
             or_snapshot=start.or_snapshot,
-            needs_majority=start.needs_majority,
+            needs_majority=start.needs_majority or self._counts,  # a client would trust `caught_up`
             with_previous=start.with_previous,
             keys_only=start.keys_only,
             now=self._context.now(),

@@ -23,6 +23,7 @@ Invariants:
   A mirror also hides keys by its clock. So does strict_ttl, at every level but LINEARIZABLE.
 - Values are read in `read_values` only. It checks the seal again, for every level but ANY.
 - A mirror reports its own age in place of the replica's, at every level (cache/mirror/mirror_state.py).
+- A source that may have a successor serves only the level ANY, and the pages of its change queues.
 - A read is passed to its `on_settled` exactly once, by its deadline. Its errors are always *refused*.
 
 The code uses loop-thread callbacks, not asyncio, so that the simulator can run it.
@@ -44,7 +45,7 @@ from holdfast_raft.errors import DeadlinePassed, RaftError
 from msgspec import Struct
 from msgspec.structs import replace
 
-from holdfast_node.cache.op import GET, PAGED_KINDS, SCAN, Op
+from holdfast_node.cache.op import GET, PAGED_KINDS, SCAN, TAKE, Op
 from holdfast_node.cache.operations import get_result
 from holdfast_node.cache.results import OpResult
 from holdfast_node.eviction.driver import EvictionDriver
@@ -360,7 +361,8 @@ class Reads:
             shard.node, group.leader or 0, shard.stamp_ms(), self._span, self._entry.group,
             group.applied_index, level, read.by_lease, age_ms,
         )  # fmt: skip
-        return self._look_up(read, origin, max_bytes, within)
+        chunk = self._look_up(read, origin, max_bytes, within)
+        return self._refuse_outdated(chunk) if level is _ANY and read.level is not _ANY else chunk
 
     def _look_up(self, read: Read, origin: Origin, max_bytes: int, within: bool) -> ReadChunk:
         state = self._shard.state
@@ -496,6 +498,19 @@ class Reads:
                 results[i] = error(
                     Reason.WRONG_SHARD, f"a successor of shard {entry.group} has served the key"
                 )
+
+    def _refuse_outdated(self, chunk: ReadChunk) -> ReadChunk:
+        """Refuses the reads of a source whose successor may have newer values.
+
+        A change queue holds only this cluster's writes, and the successor and databases still need them.
+        """
+        ops, results, origin, _ = chunk
+        advice = "Only reads at the level ANY are served here, and their values may be outdated"
+        message = f"{self._shard.state.policy.mirror.refusal_text()}. {advice}"
+        for i, op in enumerate(ops):
+            if op.kind != TAKE:
+                results[i] = error(Reason.READ_ONLY, message, applied_index=origin.applied_index)
+        return ops, results, origin, None
 
     # ---- refusals ------------------------------------------------------------
 

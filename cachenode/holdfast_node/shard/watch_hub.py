@@ -17,8 +17,8 @@ Invariants:
 - What waits for a receiver is bounded: a replay pauses, a live watcher is cancelled with its resume point.
 
 Snapshots: one begins when the replica has proven that it is up to date, so it has every write that was
-acknowledged before. If the proof fails, a watch with `needs_majority` ends. Any other begins all the same: a
-service must be able to start while a shard has no majority. Each page is read at the revision that the shard
+acknowledged before. If the proof fails, a watch with `needs_majority` ends. Any other begins all the same,
+which is for feeds (rpc/prefix): they get their proof later. Each page is read at the revision that the shard
 has then. The events that follow are sent too, except those that the page of their key already contains. At
 `caught_up` the receiver has exactly the state of that batch's revision.
 
@@ -335,6 +335,11 @@ class WatchHub:
             if watcher.live:
                 self._leave_live(watcher)
                 self.resume(watcher)
+
+    def end_all(self, why: HoldfastError) -> None:
+        """Ends all watches with the resume points that they have reached."""
+        for watcher in list(self._all):
+            self._end(watcher, why)
 
     def seal(self, why: HoldfastError) -> None:
         """Ends all watches with their resume points, and refuses new ones until `unseal`.

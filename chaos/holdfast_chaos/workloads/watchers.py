@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 import holdfast
@@ -55,9 +56,10 @@ class Watcher:
             if not first:
                 self.resumed += 1
                 self._record_note("watch-resume", points=[_as_json(point) for point in points])
-            async with watch:
-                await self._follow(watch, self._rng.uniform(1.0, 8.0))
-                points = watch.points
+            with suppress(holdfast.DeadlineError):  # a watch from now could not begin
+                async with watch:
+                    await self._follow(watch, self._rng.uniform(1.0, 8.0))
+                    points = watch.points
             self._pending.clear()
             # Without points it cannot resume, and a new start would skip changes.
             first = first and not points

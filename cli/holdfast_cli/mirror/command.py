@@ -132,8 +132,8 @@ def _copy_options(function: Function) -> Function:
         click.option(
             "--fence-after", "fence_after_ms", type=MILLISECONDS,
             callback=_within(*FENCE_AFTER_MS, "3s to 1m"),
-            help="Make the source refuse writes when it has not heard from the mirror for this long."
-            " Default: never.",
+            help="Make the source refuse reads and writes when it has not heard from the mirror for this"
+            " long. Default: never.",
         ),
         click.option(
             "--save", "folder", type=click.Path(path_type=Path, file_okay=False), default=".",
@@ -224,8 +224,9 @@ def promote_mirrors(
     Without --planned or --force, the command refuses as long as the source answers. It needs no worker, and
     is safe to run again.
 
-    The old primary is fenced, which means that it refuses writes, as soon as this command or a worker reaches
-    it. --planned also waits until the source's write-behind jobs have stored everything in their queues.
+    The old primary is fenced, which means that it refuses reads and writes, as soon as this command or a
+    worker reaches it. --planned also waits until the source's write-behind jobs have stored everything in
+    their queues.
     """
     if planned and force:
         raise click.UsageError("give only one of --planned (loses no writes) and --force (may lose some)")

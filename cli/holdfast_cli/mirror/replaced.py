@@ -13,7 +13,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, TextIO
 
-from holdfast.types import EventKind, Item
+from holdfast.errors import HoldfastError, Reason
+from holdfast.types import EventKind, Item, Level, Page
 from holdfast_raft.platform import operating_system
 from holdfast_worker.mirror.side import Side
 
@@ -22,6 +23,8 @@ from holdfast_cli.output import bytes_field, count_text, json_line
 from holdfast_cli.progress_display import ProgressDisplay
 
 PAGES_AT_A_TIME: Final = 16
+CATCH_UP_S: Final = 30.0
+RETRY_S: Final = 0.05
 NOTHING: Final[dict[str, Any]] = {"overwritten": 0, "deleted": 0, "unmirrored": 0, "file": None}
 
 
@@ -86,6 +89,30 @@ async def _queued(here: Side, consumer: str) -> dict[bytes, bool]:
             return is_deleted
 
 
+async def _fenced_page(here: Side, cursor: bytes) -> Page:
+    """Reads a page of keys with all of this cluster's writes, even if the namespace has a successor.
+
+    Such a namespace serves only the level ANY. Its refusal names the index that a replica must have reached.
+    """
+    deadline = time.monotonic() + here.at_least(CATCH_UP_S)
+    while True:
+        try:
+            return await here.client.scan_page(limit=1000, from_=cursor)
+        except HoldfastError as refusal:
+            if refusal.reason is not Reason.READ_ONLY:
+                raise
+            needed_index = refusal.applied_index
+        page = await here.client.scan_page(limit=1000, from_=cursor, level=Level.ANY)
+        if page.served.age_ms is None and page.served.applied_index >= needed_index:
+            return page
+        if time.monotonic() > deadline:
+            raise CommandError(
+                f"cannot save the old values, because node {page.served.node} is behind. No key was changed,"
+                f" but namespace {here.namespace} refuses writes. Run the command again"
+            )
+        await asyncio.sleep(RETRY_S)
+
+
 class _Comparison:
     def __init__(self, source: Side, queued: dict[bytes, bool] | None, file: TextIO) -> None:
         self._source, self._queued, self._file = source, queued, file
@@ -96,7 +123,7 @@ class _Comparison:
         cursor, done = b"", 0
         try:
             while True:
-                page = await here.client.scan_page(limit=1000, from_=cursor)
+                page = await _fenced_page(here, cursor)
                 waiting.append(asyncio.create_task(self._compare(list(page.items))))
                 if len(waiting) >= PAGES_AT_A_TIME:
                     await waiting.pop(0)

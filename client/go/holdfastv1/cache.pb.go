@@ -7480,8 +7480,8 @@ type WatchStart struct {
 	// If true, responses include a session token in `token`.
 	WithToken bool `protobuf:"varint,11,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
 	// With `or_snapshot`: a replica that cannot confirm with a majority that it is up to date ends the watch with
-	// NO_QUORUM, so that you can try another one. If false, it sends a snapshot that may lack acknowledged writes, which
-	// then follow as changes.
+	// NO_QUORUM, so that you can try another one. It does so for every client. Only a node that leaves this false gets a
+	// snapshot that may lack acknowledged writes, which then follow as changes.
 	NeedsMajority bool `protobuf:"varint,12,opt,name=needs_majority,json=needsMajority,proto3" json:"needs_majority,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -778,6 +778,7 @@ type WatchClient interface {
 	//   - INVALID_ARGUMENT: for example, the point is damaged, or belongs to another cluster, namespace or prefix.
 	//   - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: these can also end a running watch, if its namespace is deleted or
 	//     your permission is revoked.
+	//   - FAILED_PRECONDITION (READ_ONLY): the namespace has handed over to a successor, which the message names.
 	WatchPrefix(ctx context.Context, in *WatchPrefixRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchPrefixResponse], error)
 	// Multiplexes many watches on one stream, for the Python SDK and for nodes. Each watch covers one shard on the node
 	// that you call. Other clients should use WatchPrefix.
@@ -842,6 +843,7 @@ type WatchServer interface {
 	//   - INVALID_ARGUMENT: for example, the point is damaged, or belongs to another cluster, namespace or prefix.
 	//   - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: these can also end a running watch, if its namespace is deleted or
 	//     your permission is revoked.
+	//   - FAILED_PRECONDITION (READ_ONLY): the namespace has handed over to a successor, which the message names.
 	WatchPrefix(*WatchPrefixRequest, grpc.ServerStreamingServer[WatchPrefixResponse]) error
 	// Multiplexes many watches on one stream, for the Python SDK and for nodes. Each watch covers one shard on the node
 	// that you call. Other clients should use WatchPrefix.

@@ -56,8 +56,8 @@ const (
 //
 // In a mirror (a read-only copy of the namespace in another cluster), a response's `age_ms` is an upper bound on the
 // age of its data. In the primary cluster it is 0. A mirror refuses writes with READ_ONLY, including a Sync that
-// reports a change or would create the document. A namespace that has handed over to a successor also refuses every
-// Sync and Watch, and reports the age 2^32 - 1.
+// reports a change or would create the document. A namespace that has handed over to a successor serves only a Get at
+// the level ANY, and reports the age 2^32 - 1.
 //
 // A `token` is a session token (an encoded holdfast.v1.Token). To read your own writes, set `with_token` in a request,
 // and pass the response's `token` to a Get at read level SESSION.
@@ -277,8 +277,8 @@ func (c *devicesClient) SetSchema(ctx context.Context, in *DevicesSetSchemaReque
 //
 // In a mirror (a read-only copy of the namespace in another cluster), a response's `age_ms` is an upper bound on the
 // age of its data. In the primary cluster it is 0. A mirror refuses writes with READ_ONLY, including a Sync that
-// reports a change or would create the document. A namespace that has handed over to a successor also refuses every
-// Sync and Watch, and reports the age 2^32 - 1.
+// reports a change or would create the document. A namespace that has handed over to a successor serves only a Get at
+// the level ANY, and reports the age 2^32 - 1.
 //
 // A `token` is a session token (an encoded holdfast.v1.Token). To read your own writes, set `with_token` in a request,
 // and pass the response's `token` to a Get at read level SESSION.

@@ -45,7 +45,8 @@ const (
 //  3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
 //     comes back.
 //
-// A namespace that is a mirror or has a successor refuses writes with READ_ONLY.
+// A namespace that is a mirror or has a successor refuses writes with READ_ONLY. One that has a successor also refuses
+// watches, and all reads except those at the level ANY.
 type MirrorsClient interface {
 	// Turns the namespace into a mirror, and returns once all its shards refuse writes. The namespace must have no
 	// consumers, so a mirror cannot be a source and mirrors cannot form a cycle. It must also be empty, unless you set
@@ -167,7 +168,8 @@ func (c *mirrorsClient) Renew(ctx context.Context, in *MirrorsRenewRequest, opts
 //  3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
 //     comes back.
 //
-// A namespace that is a mirror or has a successor refuses writes with READ_ONLY.
+// A namespace that is a mirror or has a successor refuses writes with READ_ONLY. One that has a successor also refuses
+// watches, and all reads except those at the level ANY.
 type MirrorsServer interface {
 	// Turns the namespace into a mirror, and returns once all its shards refuse writes. The namespace must have no
 	// consumers, so a mirror cannot be a source and mirrors cannot form a cycle. It must also be empty, unless you set

@@ -20,6 +20,7 @@ import math
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
+from holdfast._shared.text import seconds_text
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 
@@ -467,6 +468,12 @@ def connection_lost(why: str, sent: bool, is_write: bool) -> HoldfastError:
     """
     outcome = Outcome.UNKNOWN if sent and is_write else Outcome.REFUSED
     return error(Reason.STOPPED, f"connection lost: {why}", outcome=outcome)
+
+
+def not_started(timeout_s: float) -> HoldfastError:
+    """Returns the error for a watch that has not begun within its timeout."""
+    message = f"no node could start the watch in {seconds_text(timeout_s)}: it needs every shard"
+    return error(Reason.DEADLINE, message)
 
 
 def is_rate_limited(failure: HoldfastError) -> bool:

@@ -9,9 +9,8 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from typing import Any, Self
 
-from holdfast._shared.text import seconds_text
+from holdfast._shared.retry import not_started
 from holdfast.devices._results import FleetChange, fleet_change_of
-from holdfast.errors import Reason, error
 from holdfast.v1 import devices_pb2 as pb
 
 
@@ -122,10 +121,7 @@ class FleetWatch:
                 async with asyncio.timeout(self._timeout_s):
                     await self._receive()
         except TimeoutError:
-            message = (
-                f"no node could start the watch in {seconds_text(self._timeout_s)}: it needs every shard"
-            )
-            raise error(Reason.DEADLINE, message) from None
+            raise not_started(self._timeout_s) from None
         finally:
             if not self._has_started:
                 await self.aclose()

@@ -3779,8 +3779,8 @@ class WatchStart(_message.Message):
     """If true, responses include a session token in `token`."""
     needs_majority: _builtins.bool
     """With `or_snapshot`: a replica that cannot confirm with a majority that it is up to date ends the watch with
-    NO_QUORUM, so that you can try another one. If false, it sends a snapshot that may lack acknowledged writes, which
-    then follow as changes.
+    NO_QUORUM, so that you can try another one. It does so for every client. Only a node that leaves this false gets a
+    snapshot that may lack acknowledged writes, which then follow as changes.
     """
     @_builtins.property
     def range(self) -> Global___KeyRange:

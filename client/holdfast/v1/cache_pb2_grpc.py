@@ -811,6 +811,7 @@ class WatchServicer(object):
         - INVALID_ARGUMENT: for example, the point is damaged, or belongs to another cluster, namespace or prefix.
         - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: these can also end a running watch, if its namespace is deleted or
         your permission is revoked.
+        - FAILED_PRECONDITION (READ_ONLY): the namespace has handed over to a successor, which the message names.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

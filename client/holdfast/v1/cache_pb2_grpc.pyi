@@ -383,6 +383,7 @@ class WatchStub:
     - INVALID_ARGUMENT: for example, the point is damaged, or belongs to another cluster, namespace or prefix.
     - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: these can also end a running watch, if its namespace is deleted or
       your permission is revoked.
+    - FAILED_PRECONDITION (READ_ONLY): the namespace has handed over to a successor, which the message names.
     """
     Watch: _grpc.StreamStreamMultiCallable[_cache_pb2.WatchRequest, _cache_pb2.WatchResponse]
     """Multiplexes many watches on one stream, for the Python SDK and for nodes. Each watch covers one shard on the node
@@ -407,6 +408,7 @@ class WatchAsyncStub(WatchStub):
     - INVALID_ARGUMENT: for example, the point is damaged, or belongs to another cluster, namespace or prefix.
     - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: these can also end a running watch, if its namespace is deleted or
       your permission is revoked.
+    - FAILED_PRECONDITION (READ_ONLY): the namespace has handed over to a successor, which the message names.
     """
     Watch: _aio.StreamStreamMultiCallable[_cache_pb2.WatchRequest, _cache_pb2.WatchResponse]  # type: ignore[assignment]
     """Multiplexes many watches on one stream, for the Python SDK and for nodes. Each watch covers one shard on the node
@@ -434,6 +436,7 @@ class WatchServicer(metaclass=_abc_1.ABCMeta):
         - INVALID_ARGUMENT: for example, the point is damaged, or belongs to another cluster, namespace or prefix.
         - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: these can also end a running watch, if its namespace is deleted or
           your permission is revoked.
+        - FAILED_PRECONDITION (READ_ONLY): the namespace has handed over to a successor, which the message names.
         """
 
     @_abc_1.abstractmethod

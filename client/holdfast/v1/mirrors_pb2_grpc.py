@@ -41,7 +41,8 @@ class MirrorsStub(object):
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
     comes back.
 
-    A namespace that is a mirror or has a successor refuses writes with READ_ONLY.
+    A namespace that is a mirror or has a successor refuses writes with READ_ONLY. One that has a successor also refuses
+    watches, and all reads except those at the level ANY.
     """
 
     def __init__(self, channel):
@@ -93,7 +94,8 @@ class MirrorsServicer(object):
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
     comes back.
 
-    A namespace that is a mirror or has a successor refuses writes with READ_ONLY.
+    A namespace that is a mirror or has a successor refuses writes with READ_ONLY. One that has a successor also refuses
+    watches, and all reads except those at the level ANY.
     """
 
     def Follow(self, request, context):
@@ -214,7 +216,8 @@ class Mirrors(object):
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
     comes back.
 
-    A namespace that is a mirror or has a successor refuses writes with READ_ONLY.
+    A namespace that is a mirror or has a successor refuses writes with READ_ONLY. One that has a successor also refuses
+    watches, and all reads except those at the level ANY.
     """
 
     @staticmethod

@@ -40,7 +40,8 @@ class MirrorsStub:
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
        comes back.
 
-    A namespace that is a mirror or has a successor refuses writes with READ_ONLY.
+    A namespace that is a mirror or has a successor refuses writes with READ_ONLY. One that has a successor also refuses
+    watches, and all reads except those at the level ANY.
     """
 
     @_typing.overload
@@ -101,7 +102,8 @@ class MirrorsAsyncStub(MirrorsStub):
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
        comes back.
 
-    A namespace that is a mirror or has a successor refuses writes with READ_ONLY.
+    A namespace that is a mirror or has a successor refuses writes with READ_ONLY. One that has a successor also refuses
+    watches, and all reads except those at the level ANY.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -158,7 +160,8 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
        comes back.
 
-    A namespace that is a mirror or has a successor refuses writes with READ_ONLY.
+    A namespace that is a mirror or has a successor refuses writes with READ_ONLY. One that has a successor also refuses
+    watches, and all reads except those at the level ANY.
     """
 
     @_abc_1.abstractmethod

@@ -263,7 +263,7 @@ def test_a_watch_with_an_outdated_map_waits_longer_each_time():
             node = cluster.nodes[0]
             cluster.misplaced_watch = lambda *_: refusal(Reason.WRONG_SHARD)
             waited = pauses.of_watches(client)
-            async with client.watch(), asyncio.timeout(30):
+            async with client.watch(or_snapshot=True), asyncio.timeout(30):
                 await node.until(lambda: len(node.watch_starts) > 6)
                 return waited[:6]
 

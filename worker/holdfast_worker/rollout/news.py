@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 MOVERS_MAX: Final = 1000
 """The most names that a rollout is told at once. Its next count finds the other devices."""
-START_POLL_S, RETRY_S = 0.05, 5.0
+RETRY_S = 5.0
 KNOWN_TO_NODES_S: Final = 6.0
 """The time after which no node has the earlier schema or run of the bridge in its cache."""
 EVENTS_IN_A_TURN: Final = 200
@@ -170,7 +170,8 @@ class Feed:
                 await asyncio.sleep(RETRY_S)
 
     async def _follow(self, watch: Watch) -> None:
-        starting, events = asyncio.create_task(self._await_start(watch)), 0
+        events = 0
+        self.set_live(is_live=not watch.over)
         try:
             async for event in watch:
                 if isinstance(event, Event):
@@ -178,13 +179,7 @@ class Feed:
                 if (events := events + 1) % EVENTS_IN_A_TURN == 0:
                     await asyncio.sleep(0)
         finally:
-            starting.cancel()
             self.set_live(is_live=False)
-
-    async def _await_start(self, watch: Watch) -> None:
-        while not watch.parts or any(part.point is None for part in watch.parts):  # noqa: ASYNC110 - no event says so
-            await asyncio.sleep(START_POLL_S)
-        self.set_live(is_live=True)
 
     def handle(self, key: bytes, previous: bytes | None, value: bytes | None) -> None:
         """Passes a write on to the rollouts that it concerns."""

@@ -159,7 +159,8 @@ class MirroredKeyspace(Keyspace):
 def served_as(space: MirroredKeyspace, span: KeyRange, now_ms: int, level: Level, bound_ms: int) -> Served:
     """Returns the level and age with which a read is served, its error, or None on a primary.
 
-    `span` is the shard's range, and `bound_ms` is the read's staleness bound, or 0 if it has none.
+    `span` is the shard's range, and `bound_ms` is the read's staleness bound, or 0 if it has none. A source
+    that may have a successor can offer only ANY, so shard/reads.py refuses the reads that need more.
     """
     mirror = space.policy.mirror
     if not mirror.is_copy:

@@ -491,6 +491,8 @@ class Feed:
             failure, part.failure = part.failure, None
             if failure is None:
                 continue
+            if failure.reason is Reason.READ_ONLY:  # the namespace has a successor
+                raise failure
             if failure.reason is not Reason.COMPACTED and not part.is_amid_snapshot:
                 self._plan_retry(part, failure)
             elif self.is_partial and self._has_same_units():

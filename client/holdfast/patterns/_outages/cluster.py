@@ -113,6 +113,8 @@ class Cluster:
         """
         if not is_outage(error):
             raise error
+        if error.reason is Reason.READ_ONLY:  # an old primary, which refuses at once
+            return None
         shards, first_try_s = self.shards, self.first_try_s(limit_s)
         spent_s, silent_s = (elapsed_ms() - began_ms) / 1000, shards.silent_s(key)
         if error.field == MIRROR:  # the shard answers, but is too far behind its primary

@@ -65,7 +65,9 @@ export class Reads {
 
     const lookup: Lookup = { key, began: performance.now(), result: "error", isBypassed: false, awaited: 0 };
     return cluster.telemetry.observeLookup(label, lookup, async () => {
-      const stored = await scope.ask(lookup, (options) => near?.fetch(get, options) ?? cluster.submit(get, options));
+      const stored = await scope
+        .ask(lookup, (options) => near?.fetch(get, options) ?? cluster.submit(get, options))
+        .catch(missIfFormerPrimary);
       const hit = accept(stored, decode, trustsAbsent);
       lookup.result = hit ? "hit" : "miss";
       try {
@@ -89,13 +91,18 @@ export class Reads {
   }
 }
 
+function missIfFormerPrimary(error: HoldfastError): undefined {
+  if (error.reason !== "READ_ONLY") throw error;
+  return undefined;
+}
+
 /** Returns undefined unless a plain get has found a hit. It leaves all other formats to the node. */
 function accept<Value>(
   stored: Result | undefined,
   decode: Decode<Value>,
   trustsAbsent: boolean,
 ): { value?: Value } | undefined {
-  // A former primary answers at the level ANY, and no invalidation reaches it.
+  // A former primary of 0.7.0 answers at the level ANY, and no invalidation reaches it.
   if (!stored?.revision || stored.level === LEVEL_NUMBERS.ANY) return undefined;
   const { value = NO_BYTES, ttlMs } = stored;
   if (isReserved(value)) return trustsAbsent && value.equals(ABSENT) ? {} : undefined;

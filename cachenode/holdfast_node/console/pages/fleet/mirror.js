@@ -19,7 +19,9 @@ export function MirrorNotice({ namespace, ageMs }) {
   const mirror = useMirror(namespace);
   if (!mirror) return null;
   const age = ageMs > 0 && ageMs < UNKNOWN_AGE_MS ? `up to ${format.duration(ageMs)} old` : "possibly old";
+  const isOutdated = mirror.role === "ROLE_SUPERSEDED";
+  const state = isOutdated ? "Its keys are not shown" : `What you see is ${age}`;
   return html`<${Notice} tone="warn" title=${TITLES[mirror.role]}>
-    What you see is ${age}, and cannot be changed here. The other cluster is <${Text} value=${mirror.peer} />.
+    ${state}, and cannot be changed here. The other cluster is <${Text} value=${mirror.peer} />.
   <//>`;
 }

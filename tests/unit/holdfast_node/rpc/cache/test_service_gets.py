@@ -230,13 +230,13 @@ async def test_a_key_that_becomes_overdue_meanwhile_waits_for_a_stamp(node, meth
 
 @by_each_method
 @with_node
-async def test_a_namespace_that_is_superseded_meanwhile_promises_nothing(node, method):
+async def test_a_namespace_that_is_superseded_meanwhile_refuses_the_read(node, method):
     waiting = await node.started(method)
     policy = Policy(mirror=Mirror(Role.SUPERSEDED, "us"))
     node.replica.shard.want_policy(policy)
     node.group.follow(commands.encode_policy(WALL_MS, policy))
 
-    assert await node.outcome_of(waiting) == Got(b"v", Level.ANY)
+    assert await node.outcome_of(waiting) == Got(error=Reason.READ_ONLY)
 
 
 @by_each_method

@@ -57,8 +57,14 @@ final class CacheStore {
             return;
         }
         telemetry.observeRead(read, () -> {
-            // No invalidation reaches a former primary, which answers at the level ANY.
-            if (ask(read, get) && get.servedAt != Level.LEVEL_ANY_VALUE && read.takeIfHit(get.result)) return;
+            // No invalidation reaches a former primary. It refuses the read, or in 0.7.0 answers at the level ANY.
+            boolean isCurrent = false;
+            try {
+                isCurrent = ask(read, get) && get.servedAt != Level.LEVEL_ANY_VALUE;
+            } catch (HoldfastException error) {
+                if (error.reason() != Reason.REASON_READ_ONLY) throw error;
+            }
+            if (isCurrent && read.takeIfHit(get.result)) return;
             if (read.outcome != Outcome.BYPASS) read.outcome = Outcome.MISS;
             onMiss.run();
         });

@@ -188,7 +188,7 @@ public final class Devices {
     /**
      * Watches all devices whose names have a prefix.
      *
-     * @param since the point of an earlier batch of the same prefix; empty: begin now
+     * @param since the point of an earlier batch of the same prefix; empty: begin now, before this returns
      */
     public FleetWatch watchFleet(String prefix, String since) {
         return new FleetWatch(caller.pipeline(), prefix, since);

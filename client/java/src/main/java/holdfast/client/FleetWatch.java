@@ -60,6 +60,8 @@ public final class FleetWatch implements Iterable<FleetWatch.Batch>, AutoCloseab
     private final List<Change> held = new ArrayList<>();
 
     private boolean hasBegun;
+    /** The batch that the constructor has waited for, until it is iterated. */
+    private Batch first;
 
     FleetWatch(Pipeline pipeline, String prefix, String since) {
         this.pipeline = pipeline;
@@ -68,6 +70,7 @@ public final class FleetWatch implements Iterable<FleetWatch.Batch>, AutoCloseab
                 .setPrefixBytes(DeviceCalls.keyOf(prefix))
                 .setPoint(since);
         responses = new ResumingStream<>(pipeline, DevicesGrpc.getWatchFleetMethod(), this::resume, SILENCE_MS);
+        if (since.isEmpty()) first = receive(); // or it would miss the writes that its caller makes next
     }
 
     /** Ends when the watch or its client is closed. A second loop continues the first. */
@@ -88,6 +91,12 @@ public final class FleetWatch implements Iterable<FleetWatch.Batch>, AutoCloseab
     }
 
     private Batch next() {
+        var batch = first;
+        first = null;
+        return batch == null || responses.isOver() ? receive() : batch;
+    }
+
+    private Batch receive() {
         for (var response = responses.next(); response != null; response = responses.next()) {
             responses.noteEstablished();
             response.getChangesList().forEach(change -> held.add(Change.of(change)));
