@@ -278,3 +278,22 @@ async def test_a_node_refuses_paths_that_it_cannot_index(cluster, paths):
         await cluster.create("fleet", indexed_paths=paths)
     with pytest.raises(Exception, match="indexed_paths"):
         await cluster.ask("SetNamespace", name="default", indexed_paths={"paths": paths})
+
+
+@with_cluster()
+async def test_an_index_counts_against_the_quota_of_its_namespace(cluster):
+    await cluster.create("fleet", eviction="EVICTION_NOEVICT", limits={"bytes": 200_000})
+    client = await cluster.client("fleet")
+    await client.devices.update("first", {"on": True})
+    await becomes(cluster, [3, 0, 0])
+    labels = {f"label{number}": "yes" for number in range(30)}
+
+    for number in range(20):
+        await client.devices.update(str(number).ljust(700, "x"), {"on": True}, labels=labels)
+
+    await becomes(cluster, [0, 0, 3])
+    await cluster.finds("exceed the quota", kind="index-missing")
+    await cluster.ask("SetNamespace", name="fleet", limits={"bytes": 2_000_000})
+    await becomes(cluster, [3, 0, 0])
+    await cluster.ask("SetNamespace", name="fleet", limits={"bytes": 200_000})
+    await becomes(cluster, [0, 0, 3])

@@ -4,12 +4,15 @@ Invariants:
 - Every replica builds its own, so a new leader has one already.
 - A replica without documents has no index, and its writes do no work for one.
 - Indexes take only the memory that keys which are never evicted leave free. They never make a node full.
+- On each node, a namespace's keys and indexes together stay within its quota of bytes. An index can be far
+  larger than its documents, so that is checked with each change.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Iterator
 from functools import partial
 from typing import Final
@@ -50,6 +53,7 @@ class IndexKeeper(Indexes):
         self._searchers: dict[Shard, Searcher] = {}
         self._sampled: dict[Shard, tuple[int, int]] = {}  # its revision and key count at the last sample
         self._key_bytes: dict[str, float] = {}  # by namespace, what its last dropped index took for each key
+        self._quota_left: dict[str, float] = {}  # by namespace with a quota, the bytes that indexes may add
 
     def attach(self, shard: Shard) -> Shard:
         """Lets a new shard serve searches, and returns it."""
@@ -74,13 +78,14 @@ class IndexKeeper(Indexes):
         return figures if figures.ListFields() else None
 
     def problems(self) -> list[str]:
-        names = [each.shard.entry.namespace for each in self._searchers.values() if each.lacks_memory]
-        if not names:
+        lacking = [each for each in self._searchers.values() if each.lacks_memory]
+        if not lacking:
             return []
-        shards = f"{count_text(len(names), 'shard')} of {', '.join(sorted(set(names)))}"
-        return [
-            f"node {self._core.node} has no memory for the index of {shards}, so searches there must scan"
-        ]
+        shards = f"{count_text(len(lacking), 'shard')} of {_names_text(lacking)}"
+        text = f"node {self._core.node} has no memory for the index of {shards}, so searches there must scan"
+        if limited := [each for each in lacking if each.exceeds_quota]:
+            text += f". The index would exceed the quota (--max-bytes) of {_names_text(limited)}"
+        return [text]
 
     # ---- building and dropping ----
 
@@ -94,9 +99,14 @@ class IndexKeeper(Indexes):
         """Reviews all replicas, and builds for a while. Leaders come first, because searches go to them."""
         clock = self._core.driver.clock
         while True:
+            self._measure_quotas()
             free_bytes = self._free_bytes(REBUILD_SHARE)
+            spare = {name: REBUILD_SHARE * left_bytes for name, left_bytes in self._quota_left.items()}
             for searcher in list(self._searchers.values()):
-                free_bytes -= self._review(searcher, free_bytes)
+                name = searcher.shard.entry.namespace
+                needed_bytes = self._review(searcher, free_bytes, spare.setdefault(name, math.inf))
+                free_bytes -= needed_bytes
+                spare[name] -= needed_bytes
                 yield
             self._fit_memory()
             if not (unbuilt := list(filter(self._unbuilt, self._searchers.values()))):
@@ -121,8 +131,11 @@ class IndexKeeper(Indexes):
             return False
         return state.sealed is None or not state.sealed.decides
 
-    def _review(self, searcher: Searcher, free_bytes: float) -> float:
-        """Begins or ends a replica's index. Returns the memory that a new one will need."""
+    def _review(self, searcher: Searcher, free_bytes: float, quota_bytes: float) -> float:
+        """Begins or ends a replica's index, given what its node and its quota have left.
+
+        Returns the memory that a new one will need.
+        """
         shard = searcher.shard
         space = self._core.namespaces.get(shard.entry.namespace)
         if not self._is_here(shard):
@@ -137,11 +150,15 @@ class IndexKeeper(Indexes):
         paths, needed_bytes = paths_in(space.indexed_paths), 0.0
         if searcher.index is None:
             needed_bytes = shard.state.key_count * self._key_bytes.get(space.name, KEY_BYTES_GUESS)
-            searcher.lacks_memory = needed_bytes > free_bytes
+            searcher.exceeds_quota = needed_bytes > quota_bytes
+            searcher.lacks_memory = searcher.exceeds_quota or needed_bytes > free_bytes
         if searcher.lacks_memory:
             return 0
         if searcher.index is None or searcher.index.paths != paths:
+            self._count(searcher, -searcher.index.size_bytes if searcher.index else 0)
             searcher.replace_index(partial(ShardIndex, shard.state, shard.entry.units, paths))
+        if index := searcher.index:
+            index.resized = partial(self._resized, searcher) if space.limits.bytes else None
         return needed_bytes
 
     def _sample_has_document(self, shard: Shard) -> bool:
@@ -156,19 +173,54 @@ class IndexKeeper(Indexes):
         """Returns the memory that is left for indexes, if only `share` of the node's bounds may be used."""
         memory = self._core.agent.memory
         if not memory.limit_bytes:
-            return float("inf")
+            return math.inf
         beside_keys = share * KEPT_SHARE * memory.keys_bytes_max - memory.kept_bytes - self.size_bytes()
         return min(beside_keys, share * HIGH_SHARE * memory.limit_bytes - memory.used_bytes)
 
     def _fit_memory(self) -> None:
-        """Drops indexes until the rest fit, those of followers first."""
-        if (free_bytes := self._free_bytes(1)) >= 0:
-            return
+        """Drops indexes until the rest fit the node and their quotas, those of followers first."""
+        free_bytes = self._free_bytes(1)
         for searcher in sorted(self._searchers.values(), key=lambda each: each.shard.is_leader):
-            if free_bytes < 0 and (index := searcher.index):
-                entry = searcher.shard.entry
-                free_bytes += index.size_bytes
-                self._key_bytes[entry.namespace] = index.size_bytes / max(1, index.counters.devices)
-                searcher.replace_index(None)
-                searcher.lacks_memory = True
-                log.warning("devices.index_dropped namespace=%s group=%d", entry.namespace, entry.group)
+            if free_bytes < 0 or self._is_over_quota(searcher):
+                free_bytes += self._drop(searcher)
+
+    def _drop(self, searcher: Searcher) -> int:
+        """Drops a replica's index, if it has one. Returns the bytes that this frees."""
+        if (index := searcher.index) is None:
+            return 0
+        entry, size_bytes = searcher.shard.entry, index.size_bytes
+        self._key_bytes[entry.namespace] = size_bytes / max(1, index.counters.devices)
+        searcher.lacks_memory, searcher.exceeds_quota = True, self._is_over_quota(searcher)
+        searcher.replace_index(None)
+        self._count(searcher, -size_bytes)
+        log.warning("devices.index_dropped namespace=%s group=%d", entry.namespace, entry.group)
+        return size_bytes
+
+    # ---- quotas ----
+
+    def _measure_quotas(self) -> None:
+        """Subtracts from each quota the memory of the namespace's keys and indexes on this node."""
+        spaces = self._core.namespaces.values()
+        self._quota_left = {space.name: space.limits.bytes for space in spaces if space.limits.bytes}
+        for shard, searcher in self._searchers.items():
+            if shard.entry.namespace in self._quota_left and self._is_here(shard):
+                state, index = shard.state, searcher.index
+                # The targets of a split, merge or move count the keys of their source.
+                keys_bytes = 0 if state.sealed else min(state.sizes.memory_bytes, state.byte_count)
+                self._count(searcher, keys_bytes + (index.size_bytes if index else 0))
+
+    def _count(self, searcher: Searcher, more_bytes: int) -> None:
+        if (name := searcher.shard.entry.namespace) in self._quota_left:
+            self._quota_left[name] -= more_bytes
+
+    def _is_over_quota(self, searcher: Searcher) -> bool:
+        return self._quota_left.get(searcher.shard.entry.namespace, 0) < 0
+
+    def _resized(self, searcher: Searcher, more_bytes: int) -> None:
+        self._count(searcher, more_bytes)
+        if self._is_over_quota(searcher):
+            self._drop(searcher)
+
+
+def _names_text(searchers: list[Searcher]) -> str:
+    return ", ".join(sorted({each.shard.entry.namespace for each in searchers}))

@@ -31,9 +31,10 @@ class Searcher:
     Attributes:
         has_devices: Whether a search or a sample has found a document here.
         lacks_memory: Whether the index is missing for that reason.
+        exceeds_quota: Whether the memory that it lacks is that of its namespace's quota.
     """
 
-    has_devices = lacks_memory = False
+    has_devices = lacks_memory = exceeds_quota = False
     _index: ShardIndex | None = None
 
     def __init__(self, shard: Shard, rollout_examiner: RolloutExaminer) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import heapq
 import logging
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import groupby
 from typing import Final
 
@@ -38,9 +38,11 @@ class ShardIndex:
     Attributes:
         unbuilt: The first place that is not indexed yet, or None once all are.
         is_open: Whether it still follows the state. Otherwise it must not be used.
+        resized: Is told by how many bytes each change has enlarged the index, and may close it.
     """
 
     is_open = True
+    resized: Callable[[int], None] | None = None
 
     def __init__(self, state: State, units: Units | None, paths: Sequence[Path]) -> None:
         self.state, self.paths, self.counters = state, paths, Counters(paths)
@@ -63,7 +65,7 @@ class ShardIndex:
         assert self.unbuilt is not None, "it is being built"
         items, self.unbuilt = self.state.pages.items(self.unbuilt), None
         for number, (place, record) in enumerate(items):
-            if number == BUILD_KEYS:
+            if number == BUILD_KEYS or not self.is_open:
                 self.unbuilt = place
                 return
             self._replace(place, None, self._reader.facts(record))
@@ -79,6 +81,7 @@ class ShardIndex:
     def _replace(self, place: bytes, before: Facts | None, after: Facts | None) -> None:
         if before == after or not self._is_name(place):
             return
+        bytes_before = self.size_bytes if self.resized else 0
         old: set[bytes] = set()
         stem, new = place[: self._stem_bytes], old
         if before is not None:
@@ -91,6 +94,8 @@ class ShardIndex:
             self._postings.remove(term + stem)
         for term in new - old:
             self._postings.add(term + stem)
+        if self.resized:
+            self.resized(self.size_bytes - bytes_before)
 
     def _is_name(self, place: bytes) -> bool:
         try:
