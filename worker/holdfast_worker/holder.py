@@ -117,7 +117,7 @@ class Holder:
         """Waits `after_s` seconds, then claims the job and runs it.
 
         Returns when the job or its lease ends, when `leave` is called, or at once if another worker claims
-        the job first.
+        the job first. If one of its own tasks crashes, it ends the job and raises, so the job starts anew.
         """
         await self._sleep(after_s)
         if self._leaving.is_set() or not await self._claim():
@@ -127,7 +127,11 @@ class Holder:
         working, publishing = asyncio.create_task(self._work()), asyncio.create_task(self._keep_publishing())
         leaving = asyncio.create_task(self._leaving.wait())
         try:
-            await asyncio.wait([working, leaving, self._lease._keeper], return_when=asyncio.FIRST_COMPLETED)
+            tasks = [working, publishing, leaving, self._lease._keeper]
+            ended, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in ended:
+                if not task.cancelled():
+                    task.result()
             if not self._lease.is_held:
                 self.has_lost_lease = True
                 self.leave("its lease has ended: this worker or the cluster was too slow")

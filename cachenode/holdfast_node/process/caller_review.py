@@ -8,8 +8,6 @@ Invariant: a proof is valid only while it is this node's own, or in the latest h
 
 from __future__ import annotations
 
-import asyncio
-
 from holdfast_raft.transport.tcp import TcpTransport
 
 from holdfast_node.access.authorizer import Authorizer
@@ -41,10 +39,6 @@ class CallerReview:
 
     def is_node_proof(self, proof: bytes) -> bool:
         return proof in self._proofs
-
-    def review_soon(self) -> None:
-        """Schedules a recheck of open connections, deferred because the Raft driver may be running."""
-        asyncio.get_running_loop().call_soon(self.review)
 
     def review(self) -> None:
         members = {node.id: node.address for node in self._addresses.nodes()}

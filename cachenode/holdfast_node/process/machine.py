@@ -16,13 +16,15 @@ from holdfast_node.monitoring.young_garbage import YoungGarbage
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.grpcio_channels import GrpcioChannel
+from holdfast_node.process.background import watch_threads
 from holdfast_node.process.systemd import Reporter
 
 Chores = list[Coroutine[Any, Any, None]]
 
 
 def _chores_of_a_process(data_dir: Path) -> Chores:
-    return [heap_trim.trim_heap(), YoungGarbage(system.thread_cpu).run(), disk_watch.watch_loop(data_dir)]
+    watches = [disk_watch.watch_loop(data_dir), watch_threads()]
+    return [heap_trim.trim_heap(), YoungGarbage(system.thread_cpu).run(), *watches]
 
 
 @dataclass(frozen=True)

@@ -61,7 +61,7 @@ from holdfast_node.node.migration import PeerQuery
 from holdfast_node.node.moved_nodes import AddressUpdates
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import node_messages
-from holdfast_node.process.background import keep_running
+from holdfast_node.process.background import Background
 from holdfast_node.process.buffer_shares import fit_buffers
 from holdfast_node.process.caller_review import CallerReview
 from holdfast_node.process.disk_keeper import DiskKeeper
@@ -124,6 +124,8 @@ TRANSFER_S = 1.0
 class NodeParts:
     """Creates and connects the components of one node. `stack` closes them in reverse order."""
 
+    _stopped_replica = ""  # the reason to shut down for one
+
     def __init__(
         self,
         config: Config,
@@ -144,7 +146,7 @@ class NodeParts:
         """
         disk, wal, committed = stored
         self.config = config
-        self.restart_reason = ""  # why it shuts down by itself
+        self.background = Background(stack, stopping)
         self._directory = directory
         self._event_store = event_store
         self._clock = event_store.clock
@@ -196,6 +198,11 @@ class NodeParts:
     def displaced(self) -> DirectoryRefusedError | None:
         """Why this process may no longer act as its node."""
         return self._identity.displaced
+
+    @property
+    def restart_reason(self) -> str:
+        """Why the node shuts down by itself, or an empty string."""
+        return self.background.failure or self._stopped_replica
 
     def _make_core(self, saved_metadata: node_messages.ClusterMetadata | None) -> NodeCore:
         directory = self._directory
@@ -283,7 +290,8 @@ class NodeParts:
     def _open_authorizer(self) -> None:
         """Loads the permissions, and starts the audit log. Raises DirectoryRefusedError."""
         audit = AuditLog(self.config.audit, self.config.node)
-        self._stack.push_async_callback(asyncio.wait, [self._loop.create_task(audit.run())], timeout=AUDIT_S)
+        writing = self.background.watch(self._loop.create_task(audit.run()))
+        self._stack.push_async_callback(asyncio.wait, [writing], timeout=AUDIT_S)
         self._stack.callback(audit.close)
         self._authorizer = Authorizer(stored_table(self._directory), audit)
         self._access_sync = AccessSync(
@@ -306,9 +314,13 @@ class NodeParts:
             server=self._server,
         )
         self._context.is_node_proof = self._callers.is_node_proof
-        self._authorizer.listeners.add(self._callers.review_soon)
-        self._core.metadata_listeners.add(self._callers.review_soon)
+        self._authorizer.listeners.add(self._review_callers_soon)
+        self._core.metadata_listeners.add(self._review_callers_soon)
         self._callers.review()
+
+    def _review_callers_soon(self) -> None:
+        """Schedules a recheck of open connections, deferred because the Raft driver may be running."""
+        self._loop.call_soon(self.background.call, self._callers.review)
 
     def _follow_moves(self, moves: Mapping[int, address_book.Move]) -> None:
         """Applies changes of addresses since the last run, and subscribes to later ones."""
@@ -327,7 +339,8 @@ class NodeParts:
 
     def _make_driver(self, disk: Disk, committed: CommittedIndexes) -> Driver:
         store = SnapshotStore(disk)
-        runner = AsyncioRunner(self._loop, partial(self._stages.soon, REPLICATE), self._machine.new_thread)
+        soon = partial(self._stages.soon, REPLICATE)
+        runner = AsyncioRunner(self._loop, soon, self._machine.new_thread, self.background.call)
         self._directory_check = disk_watch.DirectoryCheck(self.config.data_dir, NODE)
         self._stack.callback(self._directory_check.close)
         self._stack.callback(self._close_threads, runner)
@@ -385,8 +398,8 @@ class NodeParts:
         self._core.addresses.set_peer_address(node, peer_address)
         self._reachability.mark_reachable(node)
         self.peers_changed()
-        self._callers.review_soon()
-        self._loop.call_soon(self._access_sync.peer_connected, node)
+        self._review_callers_soon()
+        self._loop.call_soon(self.background.call, self._access_sync.peer_connected, node)
 
     def peers_changed(self) -> None:
         addresses = self._core.addresses.peer_addresses()
@@ -464,6 +477,7 @@ class NodeParts:
             raise self.displaced
         if holder:
             raise SecondProcessError(holder, self.config.advertise, self.config.data_dir)
+        self._driver.on_data = partial(self.background.call, self._driver.on_data)
         await self._open_peer_port()
         self._http.replace(probe_pages(self._metrics, self._node.health, lambda: self._is_open, progress))
         self._health = health.HealthReporter(self._node.health)
@@ -480,8 +494,8 @@ class NodeParts:
             background.append(self._tls.follow_files(self._transport.renew_links))
         self._recorder = Recorder(self._event_store, self._core, self._node.nodes, self._traffic.namespaces)
         self._node.recorder = self._recorder
-        keep_running(self._stack, *background, self._recorder.run(self._stopping))
-        self._transport.start()
+        self.background.run(*background, self._recorder.run(self._stopping))
+        self.background.watch(self._transport.start())
         self._core.start()
         self._driver.wake_soon()
 
@@ -507,7 +521,7 @@ class NodeParts:
         replicas = StoppedReplicas(
             self.config.node, self._driver.groups, self._driver.is_connected, self.config.data_dir
         )
-        self.restart_reason = await replicas.wait_for_restart(self._stopping)
+        self._stopped_replica = await replicas.wait_for_restart(self._stopping)
         self._stopping.set()
 
     async def serve(self) -> None:
@@ -570,7 +584,7 @@ class NodeParts:
         self._stack.push_async_callback(self._transport.close)
         self._is_open = True
         self._event_store.serving()
-        keep_running(self._stack, self._recorder.watch_findings(Gatherer(*sources).once, self._stopping))
+        self.background.run(self._recorder.watch_findings(Gatherer(*sources).once, self._stopping))
         if interval_s := config.compare_interval_ms / 1000:
             comparison = Comparison(
                 self._core,
@@ -580,7 +594,7 @@ class NodeParts:
                 self._node.differences,
                 interval_s,
             )
-            keep_running(self._stack, comparison.run())
+            self.background.run(comparison.run())
 
     def _is_own_name(self, name: str) -> bool:
         config = self.config

@@ -62,7 +62,6 @@ from holdfast_node.node.data_directory import (
 from holdfast_node.node.hints import METADATA
 from holdfast_node.placement import node_messages
 from holdfast_node.process import waiting
-from holdfast_node.process.background import keep_running
 from holdfast_node.process.identity import own_hello
 from holdfast_node.process.machine import Machine
 from holdfast_node.process.node_parts import NodeParts
@@ -151,7 +150,7 @@ async def _run_member(
                 server = await _started(config, directory, disk, fatal, stack, stopping, machine, progress)
         started()
         if machine.reporter.is_heard:
-            keep_running(stack, server.report_start())
+            server.background.run(server.report_start())
         stack.callback((obeying := asyncio.create_task(stop_requested.wait())).cancel)
         obeying.add_done_callback(lambda _: stopping.set())
         if await _is_first(server.caught_up(progress), stopping):

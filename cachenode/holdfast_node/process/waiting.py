@@ -44,6 +44,7 @@ from holdfast_node.node.data_directory import (
     new_incarnation,
     shape_of,
 )
+from holdfast_node.process.background import Background
 from holdfast_node.process.machine import Machine
 from holdfast_node.process.readiness import Stage
 from holdfast_node.requests.call import Call, Code, StatusError
@@ -159,9 +160,12 @@ class _Waiting:
             http = HttpServer(health.starting_pages(lambda: self._why), self._tls)
             stack.push_async_callback(http.close)
             await http.start(*split_address("http_address", self._config.http_address))
+            background = Background(stack, has_failed := asyncio.Event())
             if self._tls is not None:
-                stack.callback(asyncio.create_task(self._tls.follow_files(lambda: None)).cancel)
+                background.run(self._tls.follow_files(lambda: None))
             while not self._bootstrapped.done():
+                if has_failed.is_set():
+                    raise joining.JoinRefusedError(background.failure)
                 if (joined := await self._try_seeds()) is not None:
                     return joined
                 if not gc.isenabled():  # __main__.py disables the collector until the node is ready

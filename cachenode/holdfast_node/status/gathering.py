@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from itertools import chain
@@ -43,6 +44,8 @@ from holdfast_node.rpc.placement.service import PlacementService
 from holdfast_node.run_in_slices import collect_in_slices
 from holdfast_node.status import checks, upkeep
 from holdfast_node.status.cluster_view import ClusterView, Report
+
+log = logging.getLogger(__name__)
 
 ANSWER_S: Final = 1.0
 SETTLE_S: Final = 0.4
@@ -340,8 +343,13 @@ class Gatherer:
         if JOBS_NAMESPACE not in self._core.namespaces:
             self._job_problems, self._jobs_until = [], now
         elif now >= self._jobs_until:
-            with contextlib.suppress(HoldfastError, TimeoutError):
+            try:
                 async with asyncio.timeout(ANSWER_S):
                     stored = await jobs.read_jobs(self._store(JOBS_NAMESPACE, self._call()))
                 self._job_problems = list(jobs.job_problems(stored))
+            except (HoldfastError, TimeoutError):
+                pass
+            except Exception:  # tenants write these records, so they must not end the node
+                log.exception("status.jobs_unchecked")
+            else:
                 self._jobs_until = now + JOBS_S_MIN + JOB_S * len(stored.entries)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import operator
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -27,17 +28,21 @@ class AsyncioRunner:
         loop: asyncio.AbstractEventLoop,
         soon: Callable[[Callable[[], None]], object] | None = None,
         new_thread: NewThread = SystemThread,
+        call: Callable[..., None] = operator.call,
     ) -> None:
-        """Starts the WAL thread and the file thread. `soon`, if given, replaces `loop.call_soon`."""
-        self._loop, self._soon = loop, soon or loop.call_soon
+        """Starts the WAL thread and the file thread. `soon`, if given, replaces `loop.call_soon`.
+
+        `call` runs each callback with its arguments. After an exception, the driver may never run again.
+        """
+        self._loop, self._soon, self._call = loop, soon or loop.call_soon, call
         self._wal = new_thread("holdfast-wal")
         self._files = new_thread("holdfast-files")
 
     def soon(self, act: Callable[[], None]) -> None:
-        self._soon(act)
+        self._soon(partial(self._call, act))
 
     def later(self, delay: float, act: Callable[[], None]) -> Callable[[], None]:
-        return self._loop.call_later(math.ceil(delay / TIMER_STEP_S) * TIMER_STEP_S, act).cancel
+        return self._loop.call_later(math.ceil(delay / TIMER_STEP_S) * TIMER_STEP_S, self._call, act).cancel
 
     def on_wal_thread(self, job: Job, done: Done) -> None:
         self._wal.submit(partial(self._run, job, done))
@@ -53,7 +58,7 @@ class AsyncioRunner:
         except BaseException as raised:  # noqa: BLE001 - the owner receives every exception
             error = raised
         if not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(done, error)
+            self._loop.call_soon_threadsafe(self._call, done, error)
 
     def close(self, timeout_s: float | None = None) -> bool:
         """Waits for the remaining jobs. Returns False if none finishes for `timeout_s` seconds.

@@ -223,14 +223,18 @@ class TcpTransport:
         """
         return await self._acceptor.listen(host, port)
 
-    def start(self) -> None:
-        """Begins to dial the peers with higher ids. Call it on the loop, after `attach`."""
+    def start(self) -> asyncio.Task[None]:
+        """Begins to dial the peers with higher ids. Call it on the loop, after `attach`.
+
+        Returns the task that looks for missing peers, which only `close` should end.
+        """
         assert not isinstance(self._receiver, _NoReceiver), "attach a receiver first"
         self._dials = True
         for peer in self._peers:
             self._dial(peer)
         self._next_check = self._loop.call_later(CHECK_SECONDS, self._check_links)
         self._query_task = self._loop.create_task(self._ask_missing_peers(), name="ask missing peers")
+        return self._query_task
 
     async def find_other_process(self, *, waits_for_all: bool = False) -> str:
         """Asks all peers for another process with this node's identity. Returns a description, or ''.

@@ -156,3 +156,17 @@ def test_a_job_does_not_start_under_a_lease_that_ended_before_its_answer_came(ho
     entry, state = hold(work)
 
     assert (entry.phase, entry.holder, bool(state)) == ("waiting", "", False)
+
+
+def test_a_job_does_not_run_on_behind_a_status_that_is_no_longer_published(hold, monkeypatch):
+    async def crash(_):
+        raise KeyError("a defect")
+
+    async def work(_):
+        await asyncio.wait_for(asyncio.Event().wait(), 5)
+
+    monkeypatch.setattr(holder.Holder, "_keep_publishing", crash)
+    monkeypatch.setattr(holder.Holder, "_fail", lambda self, _: self.leave("it has run on"))
+
+    with pytest.raises(KeyError, match="a defect"):
+        hold(work)

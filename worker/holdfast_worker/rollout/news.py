@@ -167,6 +167,8 @@ class Feed:
                         await self._follow(watch)
                 except HoldfastError as error:
                     log.warning("rollout.polls namespace=%s problem=%r", client.namespace, str(error))
+                except Exception:  # the rollouts poll until the next watch, and so miss nothing
+                    log.exception("rollout.watch_failed namespace=%s", client.namespace)
                 await asyncio.sleep(RETRY_S)
 
     async def _follow(self, watch: Watch) -> None:

@@ -109,13 +109,14 @@ class IndexKeeper(Indexes):
                 spare[name] -= needed_bytes
                 yield
             self._fit_memory()
-            if not (unbuilt := list(filter(self._unbuilt, self._searchers.values()))):
-                return
+            unbuilt = list(filter(self._unbuilt, self._searchers.values()))
             review_at = clock.monotonic() + CHECK_S
             for searcher in sorted(unbuilt, key=lambda each: not each.shard.is_leader):
                 while clock.monotonic() < review_at and (index := self._unbuilt(searcher)):
                     index.build_step()
                     yield
+            if not any(map(self._unbuilt, unbuilt)):
+                return
 
     def _unbuilt(self, searcher: Searcher) -> ShardIndex | None:
         index = searcher.index

@@ -68,15 +68,18 @@ class ShardIndex:
             if number == BUILD_KEYS or not self.is_open:
                 self.unbuilt = place
                 return
-            self._replace(place, None, self._reader.facts(record))
+            self._change(place, record, None)
 
     def _observe(self, place: bytes, record: bytes | None, previous: bytes | None) -> None:
         if self.unbuilt is None or place < self.unbuilt:
-            try:
-                self._replace(place, self._reader.facts(previous), self._reader.facts(record))
-            except Exception:  # a defect here must not stop the replica, which needs no index
-                log.exception("devices.index_failed: please report it. The index is built again")
-                self.close()
+            self._change(place, record, previous)
+
+    def _change(self, place: bytes, record: bytes | None, previous: bytes | None) -> None:
+        try:
+            self._replace(place, self._reader.facts(previous), self._reader.facts(record))
+        except Exception:  # no document may stop the replica or the node, which need no index
+            log.exception("devices.index_failed: please report it. The index is built again")
+            self.close()
 
     def _replace(self, place: bytes, before: Facts | None, after: Facts | None) -> None:
         if before == after or not self._is_name(place):

@@ -139,8 +139,8 @@ _WARNINGS: Final = {
         " shard: `holdfast shard split {group} --middle`."
     ),
     "index-missing": (
-        "Queries and rollouts stay correct, but read whole shards. Give the node more memory, add a node, raise"
-        " the quota if it is named, or index fewer paths. The index comes back by itself."
+        "Queries and rollouts stay correct, but read whole shards. Give the node more memory, add a node,"
+        " raise the quota if it is named, or index fewer paths. The index comes back by itself."
     ),
     "session-table-full": (
         "Wait: the record of an idempotency key expires after 105 s, and that of a request id within 10"

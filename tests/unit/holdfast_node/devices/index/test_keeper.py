@@ -1,6 +1,7 @@
 """Building indexes in steps, between which replicas may go and memory may run out."""
 
 import random
+from itertools import islice
 from types import SimpleNamespace
 
 from holdfast._shared.device_prefixes import PLAIN
@@ -10,6 +11,7 @@ from holdfast_node.cache.keyspace.record import pack_record
 from holdfast_node.cache.policy import Eviction, Policy
 from holdfast_node.cache.state import State
 from holdfast_node.devices.index.keeper import KEY_BYTES_GUESS, IndexKeeper
+from holdfast_node.devices.index.terms import Reader
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.placement.cluster import Namespace
 from holdfast_node.placement.node_messages import MemoryReport
@@ -17,7 +19,7 @@ from holdfast_node.placement.node_messages import MemoryReport
 from tests.property.odd_fleets import raw_value
 
 KEYS = 200
-QUOTA_BYTES = 300_000
+QUOTA_BYTES = 1_000_000
 LABELS = patches.dumps({f"label{number:02}": "yes" for number in range(30)})
 
 
@@ -105,3 +107,12 @@ def test_an_index_is_built_only_as_far_as_the_quota_allows_and_not_again_until_i
     keeper._core.namespaces["fleet"] = Namespace("fleet", eviction=Eviction.NOEVICT)
     list(keeper._steps())
     assert keeper.size_bytes() > QUOTA_BYTES
+
+
+def test_a_document_that_cannot_be_indexed_costs_only_the_index(monkeypatch, caplog):
+    monkeypatch.setattr(Reader, "facts", lambda *_: 1 / 0)
+    keeper = keeper_of({1: Replica(1)}, MemoryReport())
+
+    assert len(list(islice(keeper._steps(), 100))) < 100, "it waits before it tries again"
+
+    assert (keeper.figures("fleet").ready, len(caplog.records)) == (0, 1)
