@@ -35,6 +35,7 @@ RUNBOOKS = "https://example.com/runbooks"
 VALUES = {
     "processes": 1,
     "monitoring": {
+        "labels": {"release": "prometheus"},
         "serviceMonitor": {"enabled": True},
         "prometheusRule": {"enabled": True, "runbookUrl": RUNBOOKS},
     },

@@ -20,8 +20,15 @@ HEADER = "# Generated from deploy/helm/holdfast by `make manifests`.\n"
 EVERY_OPTION = {
     "processes": 2,
     "zones": {"enabled": True},
-    "tls": {"certManager": {"enabled": True, "issuerRef": {"name": "holdfast"}}},
-    "monitoring": {"serviceMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}},
+    "tls": {
+        "caBundle": {"configMapName": "trusted"},
+        "certManager": {"enabled": True, "issuerRef": {"name": "holdfast"}},
+    },
+    "monitoring": {
+        "labels": {"release": "prometheus"},
+        "serviceMonitor": {"enabled": True},
+        "prometheusRule": {"enabled": True},
+    },
     "networkPolicy": {
         "enabled": True,
         "monitoring": [{"podSelector": {"matchLabels": {"app": "prometheus"}}}],

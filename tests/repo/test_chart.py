@@ -157,7 +157,9 @@ def test_the_package_has_every_alert_with_the_label_of_the_route(objects):
 
 @pytest.mark.parametrize("page", ["", "https://example.com/runbooks/"])
 def test_a_link_to_a_runbook_is_absolute_or_absent(page):
-    values = {"monitoring": {"prometheusRule": {"enabled": True, "runbookUrl": page}}}
+    values = {
+        "monitoring": {"labels": {"release": "ours"}, "prometheusRule": {"enabled": True, "runbookUrl": page}}
+    }
 
     for name, rule in alerts_of(by_name(chart.render(values))["PrometheusRule/holdfast"]["spec"]).items():
         assert rule["annotations"].get("runbook_url") == (f"{page}#{name.lower()}" if page else None)
@@ -213,6 +215,9 @@ def test_an_installation_for_a_restore_neither_bootstraps_nor_waits():
             "block every scrape",
         ),
         ("tls.certManager.enabled=true", "issuerRef.name is empty"),
+        ("tls.certManager.enabled=true,tls.certManager.issuerRef.name=ca", "caBundle.configMapName is empty"),
+        ("monitoring.prometheusRule.enabled=true", "monitoring.labels is empty"),
+        ("monitoring.serviceMonitor.enabled=true,processes=1", "monitoring.labels is empty"),
         ("monitoring.prometheusRule.runbookUrl=docs/operations/runbooks.md", "runbookUrl"),
         ("serviceAccount.annotations.role=backups", "would have no effect"),
         ("serviceAccount.create=true,serviceAccount.name=holdfast-roll", "one of the chart's Jobs"),

@@ -52,7 +52,7 @@ tls:
   secretName: holdfast-tls
   adminSecretName: holdfast-admin
   # A ConfigMap with the trusted CAs, which all pods and monitors then use instead of their secret's ca.crt.
-  # With cert-manager, you need it to renew the CA.
+  # It is required with cert-manager, whose CA is renewed.
   caBundle: {configMapName: "", key: ca.crt}
   certManager:
     # Lets cert-manager fill both secrets. Anyone who can use the issuer can become an administrator of Holdfast.
@@ -74,7 +74,7 @@ roll:
 monitoring:
   # The label `cluster` of metrics and alerts. Default: the Kubernetes namespace.
   cluster: ""
-  # Labels by which your Prometheus selects monitors and rules, such as {release: kube-prometheus-stack}.
+  # Required: the labels by which your Prometheus selects monitors and rules, such as {release: kube-prometheus-stack}.
   labels: {}
   serviceMonitor:
     # Each process has its own port, so `processes` must be a number. Workers get a PodMonitor.

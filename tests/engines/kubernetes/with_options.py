@@ -29,7 +29,7 @@ from tests.repo.chart import EVERY_OPTION
 
 VALUES = (
     "--values=options.json",
-    "--set=worker.replicas=1,tls.caBundle.configMapName=trusted",
+    "--set=worker.replicas=1",
     "--set=worker.tlsSecretName=holdfast-admin",  # no other user exists during the installation
 )
 PROMETHEUS = "127.0.0.1:9090"

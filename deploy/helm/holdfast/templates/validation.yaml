@@ -14,6 +14,12 @@
 {{- if and .Values.tls.certManager.enabled (not .Values.tls.certManager.issuerRef.name) }}
   {{- fail "tls.certManager.issuerRef.name is empty. Name an issuer whose CA serves only this cluster" }}
 {{- end }}
+{{- if and .Values.tls.certManager.enabled (not (.Values.tls.caBundle).configMapName) }}
+  {{- fail "tls.caBundle.configMapName is empty, so a renewal of cert-manager's CA would lock clients out. Copy the issuer's CA into a ConfigMap with `kubectl create configmap holdfast-ca --from-file ca.crt`, and name it there. See 'Use cert-manager' in docs/operations/kubernetes.md" }}
+{{- end }}
+{{- if and (or .Values.monitoring.serviceMonitor.enabled .Values.monitoring.prometheusRule.enabled) (not .Values.monitoring.labels) }}
+  {{- fail "monitoring.labels is empty, so your Prometheus may select no monitor or rule, and no alert would fire. Set the labels of its selectors, such as {release: ITS_RELEASE} for kube-prometheus-stack. If it selects everything, set {app.kubernetes.io/name: holdfast}" }}
+{{- end }}
 {{- if eq .Values.tls.secretName .Values.tls.adminSecretName }}
   {{- fail "tls.adminSecretName equals tls.secretName, but a node's certificate cannot bootstrap a cluster. Use two secrets" }}
 {{- end }}
