@@ -19,6 +19,7 @@ FEATURES: Final = {
     9: (
         "only nodes of 0.8.0 or later can join the cluster or open its data",
         "new namespaces without a policy, and `default` with clock or adaptive, evict only keys with a TTL",
+        "a touch needs a TTL, an increment an amount, and a range delete a bound or `all_keys`",
     ),
 }
 """The features that each level above the floor adds, as `holdfast cluster upgrade` lists them."""

@@ -195,6 +195,7 @@ class Parsed(_ParamType):
 SECONDS = Parsed("duration", lambda text: round(parse_duration(text) / 1000, 6))
 MILLISECONDS = Parsed("duration", lambda text: round(round(parse_duration(text), 6)))
 TTL_MS = Parsed("duration", _ttl_option)
+NEW_TTL_MS = Parsed("duration", lambda text: _ttl_option(text) or 0)  # tells `never` from a missing option
 BYTES = Parsed("size", _size)
 SIZE_LIMIT = Parsed("size", lambda text: _limit(text, _size_with_unit))
 COUNT_LIMIT = Parsed("count", lambda text: _limit(text, _count))

@@ -139,7 +139,7 @@ func (c *Client) Increment(ctx context.Context, key string, by int64, options ..
 	return result.GetNumber(), err
 }
 
-// Touch gives an existing key a new time to live. Without one, the key no longer expires.
+// Touch gives an existing key a new time to live. It needs a TTL, which may be Forever.
 func (c *Client) Touch(ctx context.Context, key string, ttl ...TTL) error {
 	_, err := c.Renew(ctx, key, ttl...)
 	return err
@@ -147,12 +147,15 @@ func (c *Client) Touch(ctx context.Context, key string, ttl ...TTL) error {
 
 // Renew is Touch, but also reports whether the key exists.
 func (c *Client) Renew(ctx context.Context, key string, ttl ...TTL) (bool, error) {
+	if len(ttl) == 0 {
+		return false, invalid("the TTL is required: give one, or Forever if the key must never expire")
+	}
 	put, err := newPut(nil, putOptions(ttl))
 	if err != nil {
 		return false, err
 	}
 	k := newKeyCall(key)
-	k.operation.Kind = &pb.Operation_Touch{Touch: &pb.Touch{TtlMs: put.TtlMs}}
+	k.operation.Kind = &pb.Operation_Touch{Touch: &pb.Touch{TtlMs: new(put.TtlMs)}}
 	result, err := c.write(ctx, k)
 	return result.GetRevision() != 0, err
 }

@@ -25,6 +25,9 @@ type (
 	Maximum int64
 )
 
+// Forever is the TTL of a key that never expires.
+const Forever TTL = math.MinInt64 + 1 // no subtraction of times gives it, not even one that overflows
+
 // PutOption is a TTL, IfRevision, IfExists or Cached.
 type PutOption interface {
 	applyToPut(*pb.Put) error
@@ -36,8 +39,11 @@ type IncrementOption interface {
 }
 
 func (o TTL) milliseconds() (uint64, error) {
+	if o == Forever {
+		return 0, nil
+	}
 	if time.Duration(o) < 10*time.Millisecond {
-		return 0, invalid("the TTL is %v, but must be at least 10ms; a key without one never expires", time.Duration(o))
+		return 0, invalid("the TTL is %v, but must be at least 10ms; use Forever for a key that never expires", time.Duration(o))
 	}
 	return uint64(time.Duration(o).Milliseconds()), nil
 }
@@ -105,7 +111,7 @@ func newPut(value []byte, options []PutOption) (*pb.Put, error) {
 }
 
 func newIncrement(by int64, options []IncrementOption) (*pb.Increment, error) {
-	increment := &pb.Increment{By: by}
+	increment := &pb.Increment{By: new(by)}
 	for _, option := range options {
 		if err := option.applyToIncrement(increment); err != nil {
 			return nil, err

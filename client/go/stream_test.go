@@ -68,7 +68,7 @@ func TestOperationsAreEncodedCanonically(t *testing.T) {
 		},
 		"080112016b18c8ab3d4a00":     func(c *Client) { c.Put(ctx, "k", []byte{}) },
 		"080112016b18c8ab3d52020800": func(c *Client) { c.Delete(ctx, "k", IfRevision(0)) },
-		"080112016b18c8ab3d6a00":     func(c *Client) { c.Touch(ctx, "k") },
+		"080112016b18c8ab3d6a020800": func(c *Client) { c.Touch(ctx, "k", Forever) },
 		"080112016b18c8ab3d621408ffffffffffffffffff0110021800200928e807": func(c *Client) {
 			c.Increment(ctx, "k", -1, second, Maximum(9), Minimum(0), Initial(2))
 		},

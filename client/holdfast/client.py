@@ -38,6 +38,8 @@ from holdfast._shared.protocol.arguments import (
     checked_timeout,
     key_bytes,
     key_range,
+    new_ttl_in_ms,
+    range_to_delete,
     session_token,
     ttl_in_ms,
     txn_parts,
@@ -399,13 +401,13 @@ class Client:
     ) -> int:
         """Changes the time to live of an existing key. The value and its revision stay the same.
 
-        Pass `ttl_ms` in milliseconds, or `ttl` in seconds or as a `timedelta`. With neither, the key no
+        Pass `ttl_ms` in milliseconds, or `ttl` in seconds or as a `timedelta`. With `ttl_ms=0`, the key no
         longer expires.
 
         Returns:
             The revision of this change, or 0 if the key does not exist.
         """
-        result = await self._write(key, wire.touch(ttl_in_ms(ttl_ms, ttl, "touch.ttl_ms")), timeout_s)
+        result = await self._write(key, wire.touch(new_ttl_in_ms(ttl_ms, ttl, "touch.ttl_ms")), timeout_s)
         return result.revision
 
     # ---- lists ----
@@ -602,17 +604,19 @@ class Client:
         prefix: str | bytes | None = None,
         start: str | bytes | None = None,
         end: str | bytes | None = None,
+        all_keys: bool = False,
         atomic: bool = False,
         timeout_s: float | None = None,
     ) -> int:
-        """Deletes all keys in a range. At least one of `prefix`, `start` and `end` is required.
+        """Deletes all keys in a range. Give `prefix`, `start`, `end` or `all_keys`; no bound may be empty.
 
         By default it deletes up to 1000 keys at a time. If a step fails, earlier steps are not undone.
 
         Args:
-            prefix: Delete the keys with this prefix. An empty prefix deletes all keys.
+            prefix: Delete the keys with this prefix.
             start: The start of the range (inclusive), instead of `prefix`.
             end: The end of the range (exclusive), instead of `prefix`.
+            all_keys: Delete every key of the namespace, instead of a range.
             atomic: Delete all keys in one step. This is refused if there are more than 1000 keys or they span
                 several shards. In a hashed namespace, only the keys of one unit are sure to share a shard.
             timeout_s: The timeout for each step. Defaults to the client's timeout.
@@ -621,9 +625,7 @@ class Client:
             The number of deleted keys.
         """
         self._home.check()
-        if prefix is None and start is None and end is None:
-            raise invalid("delete.range", 'give prefix, start or end; prefix="" deletes all keys')
-        keys = key_range(prefix, start, end)
+        keys = range_to_delete(prefix, start, end, all_keys=all_keys)
         delete = ranges.delete_atomically if atomic else ranges.delete_in_pages
         with Binding().applied():
             return await delete(self._backend, self.namespace, keys, self._timeout(timeout_s))

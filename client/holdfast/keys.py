@@ -26,6 +26,7 @@ NAMESPACE = re.compile(r"[a-z0-9](?:[a-z0-9._-]{0,62}[a-z0-9])?\Z")
 DEFAULT_NAMESPACE = "default"
 KEY_BYTES_MAX = 1024
 VALUE_BYTES_MAX = 1024 * 1024
+LOWEST_KEY = b"\0"
 
 
 def position(namespace: str, place: bytes) -> bytes:

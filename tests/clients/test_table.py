@@ -381,7 +381,7 @@ def test_a_watch_of_a_device_resumes_with_what_was_missed(fleet, key):
 # ---- bad arguments, limits and rights ----
 
 
-def test_a_bad_argument_is_refused_and_changes_nothing(name, driver, client, stored, key):
+def test_a_bad_argument_is_refused_and_changes_nothing(driver, client, stored, key):
     """No bad time to live becomes "never", and no empty prefix "everything"."""
     before = stored.put(key, "1", ttl_ms=HOUR).revision
     for op, fields in (
@@ -390,7 +390,7 @@ def test_a_bad_argument_is_refused_and_changes_nothing(name, driver, client, sto
             for op, f in writes_with_ttl(key).items()
             for ttl in (0, -1, 0.5, 10**12)
         ),
-        *([] if name == "python" else [("delete_prefix", {"prefix": ""})]),  # the SDK documents it as "all"
+        ("delete_prefix", {"prefix": ""}),
         ("delete", {"key": ""}),
         ("get", {"key": ""}),
         ("get", {"key": "k" * 1025}),

@@ -76,12 +76,13 @@ class RandomCalls:
             conditions = ({"if_absent": True}, {"if_present": True}, {"if_revision": self._revision(key)})
             options = self._some(ttl_ms=TTLS_MS, return_previous=[True])
             return call(method, key, self._value(), **options, **self._pick(({}, {}, {}, *conditions)))
+        if method == "touch":
+            return call(method, key, ttl_ms=self._pick((0, *TTLS_MS)))
         choices: dict[str, dict[str, Any]] = {
             "get": {},
             "delete": {"if_revision": [self._revision(key)], "return_previous": [True]},
             "increment": dict.fromkeys(("by", "initial", "minimum", "maximum"), NUMBERS)
             | {"ttl_ms": TTLS_MS},
-            "touch": {"ttl_ms": TTLS_MS},
         }
         return call(method, key, **self._some(**choices[method]))
 
@@ -125,7 +126,8 @@ class RandomCalls:
         return call("scan_page", **options, **self._some(from_=(*BOUNDS, b"k" * 1025)))
 
     def _delete_range(self) -> Call:
-        return call("delete_range", **self._range(), **self._some(atomic=[True]))
+        keys = {"all_keys": True} if self._rarely(6) else self._range()
+        return call("delete_range", **keys, **self._some(atomic=[True]))
 
     def _many(self) -> Call:
         keys = self._random.sample(KEYS, self._random.randrange(6))

@@ -182,7 +182,7 @@ def test_every_scenario_of_a_client_holds_for_a_node(cluster, scenario):
 
     async def run():
         async with holdfast.connect(cluster.endpoints, timeout_s=30) as client:
-            await client.delete_range(prefix="")
+            await client.delete_range(all_keys=True)
             await scenario(client)
 
     asyncio.run(run())

@@ -123,7 +123,7 @@ class Program:
 def program(cluster, tmp_path):
     for namespace in ("default", "locks"):
         with holdfast.connect_blocking(cluster.endpoints, namespace=namespace, timeout_s=30) as client:
-            client.delete_range(prefix="")
+            client.delete_range(all_keys=True)
     return Program(tmp_path, cluster.endpoints)
 
 

@@ -40,7 +40,7 @@ def cluster(tmp_path_factory):
 @pytest.fixture
 def client(cluster):
     with holdfast.connect_blocking(cluster.endpoints, timeout_s=30) as connected:
-        connected.delete_range(prefix="")
+        connected.delete_range(all_keys=True)
         yield connected
 
 

@@ -44,7 +44,7 @@ def real(cluster):
         yield client
         for consumer in client.changes.list():
             client.changes.drop(consumer.name, discard=True)
-        client.delete_range(prefix="")
+        client.delete_range(all_keys=True)
 
 
 @pytest.fixture(params=["nodes", "fake"])

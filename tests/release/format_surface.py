@@ -35,6 +35,12 @@ WITHOUT_LEVEL: Final = {
 }
 """Fields that no node of the latest release can misread. They are left out of the description."""
 
+WITH_PRESENCE: Final = {"holdfast.v1.Increment": "by", "holdfast.v1.Touch": "ttl_ms"}
+"""Fields that have become `optional`. Every release applies an explicit 0 as it does an absent field.
+
+They are described as the latest release has them. Empty this when a release is recorded.
+"""
+
 RETIRED: Final = (
     "holdfast_raft.v1.Confirm",
     "holdfast_raft.v1.ConfirmReply",
@@ -175,4 +181,6 @@ def _messages() -> Described:
             waiting += [field.message_type for field in fields if field.message_type]
             kinds = (field.enum_type for field in fields if field.enum_type)
             enums |= {kind.full_name: protocol_surface.values_of(kind) for kind in kinds}
+    for name, field_name in WITH_PRESENCE.items():
+        messages[name][field_name]["cardinality"] = "singular"
     return {"messages": dict(sorted(messages.items())), "enums": dict(sorted(enums.items()))}

@@ -125,6 +125,16 @@ def test_every_unary_call_is_forwarded(route: Route) -> None:
     assert not route.direct("Cache.Get", pb.GetRequest(key=key)).found
 
 
+def test_a_deliberate_zero_is_understood_by_either_node(route: Route) -> None:
+    """The older one does not know that these fields are required, and must apply the same bytes."""
+    call, key = route.forwarded, key_of(route, "zero")
+    call("Cache.Increment", pb.IncrementRequest(key=key, increment={"by": 0, "ttl_ms": 60_000}))
+    call("Cache.Touch", pb.TouchRequest(key=key, touch={"ttl_ms": 0}))
+
+    item = route.direct("Cache.Get", pb.GetRequest(key=key)).item
+    assert (item.value, item.ttl_ms) == (b"0", 0)
+
+
 def test_a_write_with_a_request_id_counts_once_through_either_node(route: Route) -> None:
     """Each repeat gets the answer of the first call."""
     key = key_of(route, "count")

@@ -71,7 +71,7 @@ async def test_every_node_serves_all_kinds_of_operation_as_text(cluster, context
             {"key_text": "b", "touch": {"ttl_ms": 60_000}},
             {"scan": {}},
             {"prefix_text": "z", "scan": {}},
-            {"delete": {"range": {}, "paged": True}},
+            {"delete": {"range": {"start": b"\0"}, "paged": True}},
             {"key_text": "z", "get": {}},
             text=True,
         )
@@ -303,7 +303,7 @@ async def test_the_answers_to_a_range_have_the_tokens_of_all_its_shards(cluster)
     call = cluster.stubs(1).cache.Stream()
     await Bare(cluster, 1).ask(put(b"a"), put(b"z"))
 
-    for kind in ({"delete": {"range": {}, "paged": True}}, {"scan": {}}):
+    for kind in ({"delete": {"range": {"start": b"\0"}, "paged": True}}, {"scan": {}}):
         await call.write(pb.StreamRequest(operations=[kind | {"sequence": 1 << 63}]))
         *passed, last = (await call.read()).answers
 

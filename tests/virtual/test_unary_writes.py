@@ -36,14 +36,14 @@ OPTIONS = {
     "Delete": ({}, {}, {"if_revision": 0}, {"removes": True}),
     "CompareAndSet": (*TTLS, {"revision": 1 << 40}),
     "Increment": ({"by": 1}, {"by": -9}, {"by": 1, "maximum": 0}, {"by": 300, "ttl_ms": HOUR_MS}),
-    "Touch": TTLS,
+    "Touch": ({"ttl_ms": 0}, {"ttl_ms": HOUR_MS}),
 }
 RARE_OPTIONS = {
     "Put": ({"ttl_ms": 1}, {"return_previous": True}, {"if_absent": True, "if_present": True}),
     "Delete": ({"return_previous": True}, {"range": {"prefix": b"none"}}, {"paged": True}),
     "CompareAndSet": ({"ttl_ms": 1}, {"ends_with_revision": True}),
     "Increment": ({"minimum": 1, "maximum": 0},),
-    "Touch": ({"ttl_ms": 1},),
+    "Touch": ({"ttl_ms": 1}, {}),
 }
 FIELDS = {method: "compare_and_set" if method == "CompareAndSet" else method.lower() for method in OPTIONS}
 

@@ -197,6 +197,8 @@ class Op(Struct, frozen=True, gc=False):
         kept_version: The version of a device that the DELETE of one key has the shard remember, or 0.
         answer: For a write that was computed from a DEVICE_CALL, the value that its session records. `check`
             is then that of the call.
+        omitted: The path of a required field that the write lacks, or "". Nodes refuse such a write on
+            arrival (requests/omissions.py), but old logs have them, so applying ignores this.
     """
 
     sequence: int
@@ -226,6 +228,7 @@ class Op(Struct, frozen=True, gc=False):
     leaves_tombstone: bool = False
     answer: bytes = b""
     kept_version: int = 0
+    omitted: str = ""
 
     @property
     def is_write(self) -> bool:

@@ -32,6 +32,7 @@ from holdfast_node.cache.op import DELETE, DEVICE_CALL, MIRROR_STEP, QUEUE_KINDS
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.batch import Batch, Settled, refusable
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.omissions import omission_error
 from holdfast_node.shard.reads import PrecedingWrites, Read
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.writes import Outcomes, Write, WriteDone
@@ -111,7 +112,9 @@ class Executor:
         devices: set[bytes] = set()
         shards = self._context.routing.locate_each(batch.namespace, ops)
         for encoded, op, shard in zip(data, ops, shards, strict=True):
-            if op.range is not None and (range_error := self._range_refusal(batch, op, shard)):
+            if op.omitted and (omission := omission_error(op, self._context.feature_level)):
+                batch.refuse((op,), omission)
+            elif op.range is not None and (range_error := self._range_refusal(batch, op, shard)):
                 batch.refuse((op,), range_error)
             elif not isinstance(shard, Shard):
                 batch.refuse((op,), shard)

@@ -47,6 +47,7 @@ from holdfast_node.requests.batch import Reply
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.executor import Executor
+from holdfast_node.requests.omissions import omission_error
 from holdfast_node.requests.peer_links import PeerLinks
 from holdfast_node.requests.queued import returned_bytes
 from holdfast_node.requests.replica_choice import LOCAL, ReplicaChoice
@@ -135,9 +136,10 @@ class Gateway:
         """
         whole = replace(spec, operation=copy.copy(spec.operation))
         op = self._decoded(Request(whole, call, lambda _: None)).op
-        if denial := self._context.denial(call.caller, spec.namespace, op):
-            self._context.count_refusal(spec.namespace, denial)
-            raise denial
+        denial = self._context.denial(call.caller, spec.namespace, op)
+        if refusal := denial or omission_error(op, self._context.feature_level):
+            self._context.count_refusal(spec.namespace, refusal)
+            raise refusal
         return op
 
     def _decoded(self, request: Request) -> Request:

@@ -69,7 +69,7 @@ class Calls:
 
     async def touch(self, request: Event) -> EventFields:
         assert request.key is not None
-        return {"revision": await self._client.touch(request.key, ttl_ms=request.ttl_ms)}
+        return {"revision": await self._client.touch(request.key, ttl_ms=request.ttl_ms or 0)}
 
     # ---- numbers, lists, sets ----
 

@@ -111,6 +111,9 @@ def _delete_keys(
 ) -> None:  # fmt: skip
     """Deletes a range. If it holds all keys only because there are no others, a warning is enough."""
     is_unbounded = not (bounds.get("prefix") or bounds.get("end")) and bounds.get("start", b"") <= b"\0"
+    empty = [name for name, bound in bounds.items() if not bound]
+    if empty and not is_unbounded:
+        raise click.UsageError(f"--{empty[0]} is empty: is a shell variable not set?")
     if is_unbounded and not dry_run:
         options.announce_cluster()
         confirm_deletion(namespace, confirm)
@@ -123,7 +126,8 @@ def _delete_keys(
     if dry_run:
         _print_dry_run(options, call(partial(dry_runs.try_range, bounds=bounds, paged=paged)))
         return
-    deleted = call(lambda client: _delete_range(client, bounds, paged=paged), writes=True)
+    chosen = {"all_keys": True} if is_unbounded else bounds
+    deleted = call(lambda client: _delete_range(client, chosen, paged=paged), writes=True)
     _print_deleted(options, {"deleted": deleted})
     if not deleted:
         warn_if_pattern(bounds.get("prefix", b"").decode(errors="replace"))

@@ -11,7 +11,7 @@ from holdfast_cli.commands import EXIT_ERROR, Options, note, subcommand
 from holdfast_cli.data.client import call_cluster, client_options, wait_option, wait_until_stored
 from holdfast_cli.data.options import IF_REVISION, PREVIOUS, TTL, print_previous, value_arguments, value_of
 from holdfast_cli.output import bytes_field, bytes_text, parse_bytes, print_line
-from holdfast_cli.parameters import TTL_MS
+from holdfast_cli.parameters import NEW_TTL_MS, TTL_MS
 
 if TYPE_CHECKING:
     from holdfast.client import Client
@@ -48,6 +48,9 @@ $ holdfast incr --min 0 -- device/17/credits -5
 _TOUCH = """
 # Let a key expire in ten minutes
 $ holdfast touch device/17/override --ttl 10m
+
+# Keep it for good
+$ holdfast touch device/17/override --ttl never
 """
 
 
@@ -157,14 +160,15 @@ def increment(
 
 
 @click.argument("key")
-@TTL
+@click.option("--ttl", "ttl_ms", type=NEW_TTL_MS, help="The new TTL, such as 30s, 1h30m or 7d, or never.")
 @client_options
 def touch(options: Options, key: str, ttl_ms: int | None, namespace: str, session_file: Path | None) -> None:
     """Changes the TTL (time to live) of a key.
 
-    Without --ttl, the key's TTL is removed and the key never expires. The exit code is 1 if the key does not
-    exist.
+    --ttl is required. The exit code is 1 if the key does not exist.
     """
+    if ttl_ms is None:
+        raise click.UsageError("give the new TTL with --ttl, or --ttl never if the key must never expire")
     raw = parse_bytes(key)
     revision = call_cluster(
         options, namespace, session_file, lambda client: client.touch(raw, ttl_ms=ttl_ms), writes=True

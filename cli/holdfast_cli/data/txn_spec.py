@@ -167,6 +167,10 @@ def _step(path: Path, entry: Any) -> Step:
     arguments = _arguments((*path, kind), fields, _STEPS[kind])
     if kind == "put" and "value" not in arguments:
         raise SpecError((*path, kind), 'value is missing; an empty value is ""')
+    if kind == "touch":
+        if "ttl_ms" not in arguments:
+            raise SpecError((*path, kind), 'ttl is missing; write "never" if the key must never expire')
+        arguments["ttl_ms"] = arguments["ttl_ms"] or 0
     make: Callable[..., Step] = getattr(Step, kind)
     return _checked((*path, kind), make, **arguments)
 
@@ -232,7 +236,8 @@ def _described(step: Step) -> dict[str, Any]:
         if name in ("ttl", "key", "key_b64", "value", "value_b64"):
             continue
         value = getattr(step, _FIELDS[name][0])
-        if value is not None and value is not False and (name, value) != ("ttl_ms", 0):
+        is_default = (name, value) == ("ttl_ms", 0) and step.kind != "touch"
+        if value is not None and value is not False and not is_default:
             fields[name] = value
     return {step.kind: fields}
 

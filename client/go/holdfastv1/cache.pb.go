@@ -791,7 +791,9 @@ type DeleteRequest struct {
 	Text bool `protobuf:"varint,6,opt,name=text,proto3" json:"text,omitempty"`
 	// Makes the write idempotent, and so safe to retry. The metadata `idempotency-key` does the same; you cannot use
 	// both.
-	RequestId     *RequestId `protobuf:"bytes,7,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId *RequestId `protobuf:"bytes,7,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Deletes all keys of the namespace. Use it instead of delete.range, which may then only have `places`.
+	AllKeys       bool `protobuf:"varint,8,opt,name=all_keys,json=allKeys,proto3" json:"all_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -875,6 +877,13 @@ func (x *DeleteRequest) GetRequestId() *RequestId {
 	return nil
 }
 
+func (x *DeleteRequest) GetAllKeys() bool {
+	if x != nil {
+		return x.AllKeys
+	}
+	return false
+}
+
 // Deletes one key, or a range of keys.
 type Delete struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -883,7 +892,8 @@ type Delete struct {
 	// If true, the response contains the deleted value. Not allowed with a range.
 	ReturnPrevious bool `protobuf:"varint,2,opt,name=return_previous,json=returnPrevious,proto3" json:"return_previous,omitempty"`
 	// Deletes a range of keys instead of one key. Without `paged` the delete is atomic, and limited to 1000 keys of one
-	// shard.
+	// shard. It needs a prefix, a start or an end. For all keys, set DeleteRequest.all_keys, or start at the lowest key,
+	// which is one zero byte.
 	Range *KeyRange `protobuf:"bytes,3,opt,name=range,proto3" json:"range,omitempty"`
 	// Deletes a large `range` page by page, about 1000 keys per request. A page can span shards (except on a stream), and
 	// is atomic only within each shard. While the response has `more`, send another request with `next` as
@@ -1362,8 +1372,8 @@ func (x *IncrementRequest) GetRequestId() *RequestId {
 // Adds to a value that holds a signed 64-bit integer as decimal text. Any other value fails with WRONG_TYPE.
 type Increment struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The amount to add, which may be negative. Default: 0.
-	By int64 `protobuf:"varint,1,opt,name=by,proto3" json:"by,omitempty"`
+	// The amount to add, which may be negative or 0. Required.
+	By *int64 `protobuf:"varint,1,opt,name=by,proto3,oneof" json:"by,omitempty"`
 	// The value to start from if the key does not exist. Default: 0.
 	Initial int64 `protobuf:"varint,2,opt,name=initial,proto3" json:"initial,omitempty"`
 	// The lowest allowed result. If the result would be lower, the increment fails with CONDITION_FAILED. Default: the
@@ -1414,8 +1424,8 @@ func (*Increment) Descriptor() ([]byte, []int) {
 }
 
 func (x *Increment) GetBy() int64 {
-	if x != nil {
-		return x.By
+	if x != nil && x.By != nil {
+		return *x.By
 	}
 	return 0
 }
@@ -1592,9 +1602,9 @@ func (x *TouchRequest) GetRequestId() *RequestId {
 // key's.
 type Touch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The new TTL in ms, counted from now, with the same bounds as Put.ttl_ms. 0 removes the TTL, so the key never
-	// expires.
-	TtlMs         uint64 `protobuf:"varint,1,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	// The new TTL in ms, counted from now, with the same bounds as Put.ttl_ms. Required. 0 removes the TTL, so the
+	// key never expires.
+	TtlMs         *uint64 `protobuf:"varint,1,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1630,8 +1640,8 @@ func (*Touch) Descriptor() ([]byte, []int) {
 }
 
 func (x *Touch) GetTtlMs() uint64 {
-	if x != nil {
-		return x.TtlMs
+	if x != nil && x.TtlMs != nil {
+		return *x.TtlMs
 	}
 	return 0
 }
@@ -8461,7 +8471,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\bprevious\x18\x03 \x01(\fH\x00R\bprevious\x88\x01\x01\x12(\n" +
 	"\rprevious_text\x18\x04 \x01(\tH\x01R\fpreviousText\x88\x01\x01B\v\n" +
 	"\t_previousB\x10\n" +
-	"\x0e_previous_text\"\xc1\x02\n" +
+	"\x0e_previous_text\"\xdc\x02\n" +
 	"\rDeleteRequest\x12\"\n" +
 	"\x03key\x18\x01 \x01(\v2\x10.holdfast.v1.KeyR\x03key\x12+\n" +
 	"\x06delete\x18\x02 \x01(\v2\x13.holdfast.v1.DeleteR\x06delete\x12$\n" +
@@ -8472,7 +8482,8 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\bend_text\x18\x05 \x01(\tH\x02R\aendText\x88\x01\x01\x12\x12\n" +
 	"\x04text\x18\x06 \x01(\bR\x04text\x125\n" +
 	"\n" +
-	"request_id\x18\a \x01(\v2\x16.holdfast.v1.RequestIdR\trequestIdB\x0e\n" +
+	"request_id\x18\a \x01(\v2\x16.holdfast.v1.RequestIdR\trequestId\x12\x19\n" +
+	"\ball_keys\x18\b \x01(\bR\aallKeysB\x0e\n" +
 	"\f_prefix_textB\r\n" +
 	"\v_start_textB\v\n" +
 	"\t_end_text\"\x92\x02\n" +
@@ -8517,15 +8528,16 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\v2\x10.holdfast.v1.KeyR\x03key\x124\n" +
 	"\tincrement\x18\x02 \x01(\v2\x16.holdfast.v1.IncrementR\tincrement\x125\n" +
 	"\n" +
-	"request_id\x18\x03 \x01(\v2\x16.holdfast.v1.RequestIdR\trequestId\"\xd4\x01\n" +
-	"\tIncrement\x12\x0e\n" +
-	"\x02by\x18\x01 \x01(\x03R\x02by\x12\x18\n" +
+	"request_id\x18\x03 \x01(\v2\x16.holdfast.v1.RequestIdR\trequestId\"\xe0\x01\n" +
+	"\tIncrement\x12\x13\n" +
+	"\x02by\x18\x01 \x01(\x03H\x00R\x02by\x88\x01\x01\x12\x18\n" +
 	"\ainitial\x18\x02 \x01(\x03R\ainitial\x12\x1d\n" +
-	"\aminimum\x18\x03 \x01(\x03H\x00R\aminimum\x88\x01\x01\x12\x1d\n" +
-	"\amaximum\x18\x04 \x01(\x03H\x01R\amaximum\x88\x01\x01\x12\x15\n" +
+	"\aminimum\x18\x03 \x01(\x03H\x01R\aminimum\x88\x01\x01\x12\x1d\n" +
+	"\amaximum\x18\x04 \x01(\x03H\x02R\amaximum\x88\x01\x01\x12\x15\n" +
 	"\x06ttl_ms\x18\x05 \x01(\x04R\x05ttlMs\x12\x16\n" +
 	"\x06cached\x18\x06 \x01(\bR\x06cached\x12\x18\n" +
-	"\asettles\x18\a \x01(\x04R\asettlesB\n" +
+	"\asettles\x18\a \x01(\x04R\asettlesB\x05\n" +
+	"\x03_byB\n" +
 	"\n" +
 	"\b_minimumB\n" +
 	"\n" +
@@ -8538,9 +8550,10 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\v2\x10.holdfast.v1.KeyR\x03key\x12(\n" +
 	"\x05touch\x18\x02 \x01(\v2\x12.holdfast.v1.TouchR\x05touch\x125\n" +
 	"\n" +
-	"request_id\x18\x03 \x01(\v2\x16.holdfast.v1.RequestIdR\trequestId\"\x1e\n" +
-	"\x05Touch\x12\x15\n" +
-	"\x06ttl_ms\x18\x01 \x01(\x04R\x05ttlMs\"X\n" +
+	"request_id\x18\x03 \x01(\v2\x16.holdfast.v1.RequestIdR\trequestId\".\n" +
+	"\x05Touch\x12\x1a\n" +
+	"\x06ttl_ms\x18\x01 \x01(\x04H\x00R\x05ttlMs\x88\x01\x01B\t\n" +
+	"\a_ttl_ms\"X\n" +
 	"\rTouchResponse\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\"\xc5\x01\n" +
@@ -9514,6 +9527,7 @@ func file_holdfast_v1_cache_proto_init() {
 	file_holdfast_v1_cache_proto_msgTypes[9].OneofWrappers = []any{}
 	file_holdfast_v1_cache_proto_msgTypes[10].OneofWrappers = []any{}
 	file_holdfast_v1_cache_proto_msgTypes[14].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[17].OneofWrappers = []any{}
 	file_holdfast_v1_cache_proto_msgTypes[19].OneofWrappers = []any{}
 	file_holdfast_v1_cache_proto_msgTypes[20].OneofWrappers = []any{}
 	file_holdfast_v1_cache_proto_msgTypes[21].OneofWrappers = []any{}

@@ -67,7 +67,7 @@ type CacheClient interface {
 	// call fails with CONDITION_FAILED.
 	Put(ctx context.Context, in *PutRequest, opts ...grpc.CallOption) (*PutResponse, error)
 	// Deletes one key, all keys with a prefix, or a range of keys. If nothing matches, the call succeeds and `deleted` is
-	// 0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
+	// 0. To empty a namespace, set `all_keys`.
 	//
 	// In the namespace `holdfast.jobs`, a range that covers a job is refused. If you write or delete the keys of a job
 	// directly, you must make the checks listed in docs/internals/jobs.md yourself.
@@ -298,7 +298,7 @@ type CacheServer interface {
 	// call fails with CONDITION_FAILED.
 	Put(context.Context, *PutRequest) (*PutResponse, error)
 	// Deletes one key, all keys with a prefix, or a range of keys. If nothing matches, the call succeeds and `deleted` is
-	// 0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
+	// 0. To empty a namespace, set `all_keys`.
 	//
 	// In the namespace `holdfast.jobs`, a range that covers a job is refused. If you write or delete the keys of a job
 	// directly, you must make the checks listed in docs/internals/jobs.md yourself.

@@ -316,6 +316,7 @@ class DeleteRequest(_message.Message):
     END_TEXT_FIELD_NUMBER: _builtins.int
     TEXT_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    ALL_KEYS_FIELD_NUMBER: _builtins.int
     prefix_text: _builtins.str
     """Deletes all keys that begin with this text, which must not be empty. Use it instead of delete.range. It cannot be
     combined with `start_text` or `end_text`.
@@ -328,6 +329,8 @@ class DeleteRequest(_message.Message):
     """The exclusive end of the range. See `start_text`."""
     text: _builtins.bool
     """If true, the previous value is also returned as text."""
+    all_keys: _builtins.bool
+    """Deletes all keys of the namespace. Use it instead of delete.range, which may then only have `places`."""
     @_builtins.property
     def key(self) -> Global___Key:
         """The key to delete. When you delete a prefix or a range, only its namespace is used."""
@@ -352,10 +355,11 @@ class DeleteRequest(_message.Message):
         end_text: _builtins.str | None = ...,
         text: _builtins.bool = ...,
         request_id: Global___RequestId | None = ...,
+        all_keys: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_end_text", b"_end_text", "_prefix_text", b"_prefix_text", "_start_text", b"_start_text", "delete", b"delete", "end_text", b"end_text", "key", b"key", "prefix_text", b"prefix_text", "request_id", b"request_id", "start_text", b"start_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_end_text", b"_end_text", "_prefix_text", b"_prefix_text", "_start_text", b"_start_text", "delete", b"delete", "end_text", b"end_text", "key", b"key", "prefix_text", b"prefix_text", "request_id", b"request_id", "start_text", b"start_text", "text", b"text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_end_text", b"_end_text", "_prefix_text", b"_prefix_text", "_start_text", b"_start_text", "all_keys", b"all_keys", "delete", b"delete", "end_text", b"end_text", "key", b"key", "prefix_text", b"prefix_text", "request_id", b"request_id", "start_text", b"start_text", "text", b"text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__end_text: _TypeAlias = _typing.Literal["end_text"]  # noqa: Y015
     _WhichOneofArgType__end_text: _TypeAlias = _typing.Literal["_end_text", b"_end_text"]  # noqa: Y015
@@ -412,7 +416,8 @@ class Delete(_message.Message):
     @_builtins.property
     def range(self) -> Global___KeyRange:
         """Deletes a range of keys instead of one key. Without `paged` the delete is atomic, and limited to 1000 keys of one
-        shard.
+        shard. It needs a prefix, a start or an end. For all keys, set DeleteRequest.all_keys, or start at the lowest key,
+        which is one zero byte.
         """
 
     def __init__(
@@ -650,7 +655,7 @@ class Increment(_message.Message):
     CACHED_FIELD_NUMBER: _builtins.int
     SETTLES_FIELD_NUMBER: _builtins.int
     by: _builtins.int
-    """The amount to add, which may be negative. Default: 0."""
+    """The amount to add, which may be negative or 0. Required."""
     initial: _builtins.int
     """The value to start from if the key does not exist. Default: 0."""
     minimum: _builtins.int
@@ -672,7 +677,7 @@ class Increment(_message.Message):
     def __init__(
         self,
         *,
-        by: _builtins.int = ...,
+        by: _builtins.int | None = ...,
         initial: _builtins.int = ...,
         minimum: _builtins.int | None = ...,
         maximum: _builtins.int | None = ...,
@@ -680,14 +685,18 @@ class Increment(_message.Message):
         cached: _builtins.bool = ...,
         settles: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_maximum", b"_maximum", "_minimum", b"_minimum", "maximum", b"maximum", "minimum", b"minimum"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_by", b"_by", "_maximum", b"_maximum", "_minimum", b"_minimum", "by", b"by", "maximum", b"maximum", "minimum", b"minimum"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_maximum", b"_maximum", "_minimum", b"_minimum", "by", b"by", "cached", b"cached", "initial", b"initial", "maximum", b"maximum", "minimum", b"minimum", "settles", b"settles", "ttl_ms", b"ttl_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_by", b"_by", "_maximum", b"_maximum", "_minimum", b"_minimum", "by", b"by", "cached", b"cached", "initial", b"initial", "maximum", b"maximum", "minimum", b"minimum", "settles", b"settles", "ttl_ms", b"ttl_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__by: _TypeAlias = _typing.Literal["by"]  # noqa: Y015
+    _WhichOneofArgType__by: _TypeAlias = _typing.Literal["_by", b"_by"]  # noqa: Y015
     _WhichOneofReturnType__maximum: _TypeAlias = _typing.Literal["maximum"]  # noqa: Y015
     _WhichOneofArgType__maximum: _TypeAlias = _typing.Literal["_maximum", b"_maximum"]  # noqa: Y015
     _WhichOneofReturnType__minimum: _TypeAlias = _typing.Literal["minimum"]  # noqa: Y015
     _WhichOneofArgType__minimum: _TypeAlias = _typing.Literal["_minimum", b"_minimum"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__by) -> _WhichOneofReturnType__by | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__maximum) -> _WhichOneofReturnType__maximum | None: ...
     @_typing.overload
@@ -769,19 +778,21 @@ class Touch(_message.Message):
 
     TTL_MS_FIELD_NUMBER: _builtins.int
     ttl_ms: _builtins.int
-    """The new TTL in ms, counted from now, with the same bounds as Put.ttl_ms. 0 removes the TTL, so the key never
-    expires.
+    """The new TTL in ms, counted from now, with the same bounds as Put.ttl_ms. Required. 0 removes the TTL, so the
+    key never expires.
     """
     def __init__(
         self,
         *,
-        ttl_ms: _builtins.int = ...,
+        ttl_ms: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_ttl_ms", b"_ttl_ms", "ttl_ms", b"ttl_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ttl_ms", b"ttl_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ttl_ms", b"_ttl_ms", "ttl_ms", b"ttl_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__ttl_ms: _TypeAlias = _typing.Literal["ttl_ms"]  # noqa: Y015
+    _WhichOneofArgType__ttl_ms: _TypeAlias = _typing.Literal["_ttl_ms", b"_ttl_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl_ms) -> _WhichOneofReturnType__ttl_ms | None: ...
 
 Global___Touch: _TypeAlias = Touch  # noqa: Y015
 

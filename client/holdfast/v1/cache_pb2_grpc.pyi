@@ -60,7 +60,7 @@ class CacheStub:
     """
     Delete: _grpc.UnaryUnaryMultiCallable[_cache_pb2.DeleteRequest, _cache_pb2.DeleteResponse]
     """Deletes one key, all keys with a prefix, or a range of keys. If nothing matches, the call succeeds and `deleted` is
-    0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
+    0. To empty a namespace, set `all_keys`.
 
     In the namespace `holdfast.jobs`, a range that covers a job is refused. If you write or delete the keys of a job
     directly, you must make the checks listed in docs/internals/jobs.md yourself.
@@ -139,7 +139,7 @@ class CacheAsyncStub(CacheStub):
     """
     Delete: _aio.UnaryUnaryMultiCallable[_cache_pb2.DeleteRequest, _cache_pb2.DeleteResponse]  # type: ignore[assignment]
     """Deletes one key, all keys with a prefix, or a range of keys. If nothing matches, the call succeeds and `deleted` is
-    0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
+    0. To empty a namespace, set `all_keys`.
 
     In the namespace `holdfast.jobs`, a range that covers a job is refused. If you write or delete the keys of a job
     directly, you must make the checks listed in docs/internals/jobs.md yourself.
@@ -233,7 +233,7 @@ class CacheServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cache_pb2.DeleteResponse, _abc.Awaitable[_cache_pb2.DeleteResponse]]:
         """Deletes one key, all keys with a prefix, or a range of keys. If nothing matches, the call succeeds and `deleted` is
-        0. Be careful with ranges: they can cover the whole namespace, and there is no confirmation step.
+        0. To empty a namespace, set `all_keys`.
 
         In the namespace `holdfast.jobs`, a range that covers a job is refused. If you write or delete the keys of a job
         directly, you must make the checks listed in docs/internals/jobs.md yourself.

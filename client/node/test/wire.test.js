@@ -75,7 +75,7 @@ test("a write has the canonical bytes", () => {
     [keys.put("k", long.value, long), { put: long }],
     [keys.remove("k", {}), { delete: {} }],
     [keys.increment("k", { by: 0n, initial: -5n, minimum: 0n }), { increment: { initial: -5, minimum: 0 } }],
-    [keys.touch("k", 0), { touch: {} }],
+    [keys.touch("k", 0), { touch: { ttlMs: 0 } }],
     [keys.txn(compares, steps, otherwise), { txn }],
   ]) {
     const id = { sequence: 300, notAfterMs: 2 ** 41 };

@@ -289,7 +289,7 @@ func perform(ctx context.Context, r request) (_ any, err error) {
 		return nil, err
 	case "bare_increment":
 		ctx = metadata.AppendToOutgoingContext(ctx, "idempotency-key", r.Idempotency_key)
-		answer, err := stub.Increment(ctx, &pb.IncrementRequest{Key: name, Increment: &pb.Increment{By: 1}})
+		answer, err := stub.Increment(ctx, &pb.IncrementRequest{Key: name, Increment: &pb.Increment{By: new(int64(1))}})
 		return number(answer.GetNumber(), err)
 	case "repeat":
 		for ; r.Count > 0 && err == nil; r.Count-- {

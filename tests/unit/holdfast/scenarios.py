@@ -111,7 +111,7 @@ async def gives_lifetimes(client: Any) -> None:
     first = await client.get("k")
     await client.touch("k", ttl=600)
     second = await client.get("k")
-    await client.touch("k")
+    await client.touch("k", ttl_ms=0)
     third = await client.get("k")
 
     assert 0 < first.ttl_ms <= 60_000 < second.ttl_ms <= 600_000

@@ -148,7 +148,7 @@ class Keys:
         """Deletes the copies, and the other keys too if at most `confirmed`. Returns how many go and stay."""
         await self.check()
         if await self._are_all_copies():
-            return await self._client.delete_range(prefix=self._prefix), 0
+            return await self._client.delete_range(prefix=self._prefix or None, all_keys=not self._prefix), 0
         deleted, kept, first_kept = 0, 0, list[bytes]()
         async for items in self._pages():
             copies = [item for item in items if item.ttl_ms]

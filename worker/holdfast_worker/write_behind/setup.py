@@ -147,7 +147,8 @@ async def resolve(
         bytes_max=old.bytes_max if old else settings.queue_bytes,
     )
     if trust == "database":
-        tracker.note(f"deleted {count_text(await client.delete_range(prefix=prefix), 'key')}")
+        deleted = await client.delete_range(prefix=prefix or None, all_keys=not prefix)
+        tracker.note(f"deleted {count_text(deleted, 'key')}")
     elif trust == "both" and old is None:
         tracker.note("warning: the job had no queue, so keys written without one are not stored")
     elif trust == "both" and state.is_copying:

@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterable
 from typing import Literal
 
 from google.protobuf.message import DecodeError as WireError
+from google.protobuf.message import Message
 from holdfast._shared.consumers import LEASE_MS_MAX, READER_BYTES_MAX
 from holdfast._shared.revised import REVISION_BYTES
 from holdfast._shared.varints import varint
@@ -296,9 +297,10 @@ def _decode_delete(sequence: int, message: pb.Operation, data: bytes, units: Uni
         if getattr(part, name):
             raise DecodeError(f"delete.{name}", "is for single keys only")
     span, among = _range("delete.range.", part.range, units)
+    has_bound = part.range.prefix or part.range.start or part.range.end
     return Op(
         sequence, DELETE, b"", _not_after(message), zlib.crc32(data),
-        range=span, paged=part.paged, among=among,
+        range=span, paged=part.paged, among=among, omitted="" if has_bound else "delete.range",
     )  # fmt: skip
 
 
@@ -330,8 +332,14 @@ def _decode_increment(sequence: int, message: pb.Operation, data: bytes, units: 
     summand, ttl_ms = _increment("increment.", message.increment)
     meaning = CACHED * message.increment.cached
     return Op(
-        sequence, INCREMENT, key, not_after, zlib.crc32(data), ttl_ms=ttl_ms, sum=summand, meaning=meaning
-    )
+        sequence, INCREMENT, key, not_after, zlib.crc32(data), ttl_ms=ttl_ms, sum=summand, meaning=meaning,
+        omitted=_omitted("increment.", message.increment, "by"),
+    )  # fmt: skip
+
+
+def _omitted(prefix: str, part: Message, name: str) -> str:
+    """Returns the path of a required field if it is absent, and otherwise ""."""
+    return "" if part.HasField(name) else prefix + name
 
 
 def _increment(prefix: str, part: pb.Increment) -> tuple[Sum, int]:
@@ -347,7 +355,8 @@ def _increment(prefix: str, part: pb.Increment) -> tuple[Sum, int]:
 def _decode_touch(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:
     key, not_after = _write_head(message, units)
     ttl_ms = _touch("touch.", message.touch)
-    return Op(sequence, TOUCH, key, not_after, zlib.crc32(data), ttl_ms=ttl_ms)
+    omitted = _omitted("touch.", message.touch, "ttl_ms")
+    return Op(sequence, TOUCH, key, not_after, zlib.crc32(data), ttl_ms=ttl_ms, omitted=omitted)
 
 
 def _touch(prefix: str, part: pb.Touch) -> int:
@@ -399,8 +408,13 @@ def _decode_txn(sequence: int, message: pb.Operation, data: bytes, units: Units 
         tuple(_step(f"txn.then[{i}]", step, units) for i, step in enumerate(then)),
         tuple(_step(f"txn.otherwise[{i}]", step, units) for i, step in enumerate(otherwise)),
     )
-    meaning = max([step.meaning for step in (*transaction.then, *transaction.otherwise)], default=0)
-    return Op(sequence, TXN, b"", _not_after(message), zlib.crc32(data), txn=transaction, meaning=meaning)
+    both = (*transaction.then, *transaction.otherwise)
+    meaning = max([step.meaning for step in both], default=0)
+    omitted = next((step.omitted for step in both if step.omitted), "")
+    return Op(
+        sequence, TXN, b"", _not_after(message), zlib.crc32(data),
+        txn=transaction, meaning=meaning, omitted=omitted,
+    )  # fmt: skip
 
 
 def _decode_take(sequence: int, message: pb.Operation, _: bytes, __: Units | None) -> Op:
@@ -513,9 +527,12 @@ def _step(field: str, step: pb.TxnOperation, units: Units | None) -> Op:
         summand, ttl_ms = _increment(field + ".increment.", step.increment)
         if summand.settles:
             raise DecodeError(field + ".increment.settles", "is not allowed in a transaction")
-        return Op(0, INCREMENT, key, ttl_ms=ttl_ms, sum=summand, meaning=CACHED * step.increment.cached)
+        meaning = CACHED * step.increment.cached
+        omitted = _omitted(field + ".increment.", step.increment, "by")
+        return Op(0, INCREMENT, key, ttl_ms=ttl_ms, sum=summand, meaning=meaning, omitted=omitted)
     if kind == "touch":
-        return Op(0, TOUCH, key, ttl_ms=_touch(field + ".touch.", step.touch))
+        omitted = _omitted(field + ".touch.", step.touch, "ttl_ms")
+        return Op(0, TOUCH, key, ttl_ms=_touch(field + ".touch.", step.touch), omitted=omitted)
     raise DecodeError(field + ".kind", "is required: one of get, put, delete, increment, touch")
 
 

@@ -19,6 +19,7 @@ from holdfast_node.cache.encoding.operations import TEXT_FIELDS
 from holdfast_node.cache.op import DEVICE_METHODS
 from holdfast_node.requests import messages
 from holdfast_node.requests.field_count import parse
+from holdfast_node.requests.omissions import ALL_KEYS
 from holdfast_node.rpc.cache import unary
 from holdfast_node.rpc.cache.key_order import Access
 
@@ -143,7 +144,7 @@ def _convert_prefix(operation: pb.Operation, kind: str | None) -> None:
     if kind not in ("scan", "delete"):
         raise messages.invalid("prefix_text", "needs a scan or a delete")
     if kind == "delete" and not operation.prefix_text:  # an empty variable must not delete everything
-        raise messages.invalid("prefix_text", "is empty; to delete every key give an empty delete.range")
+        raise messages.invalid("prefix_text", f"is empty; {ALL_KEYS}")
     keys = getattr(operation, kind).range
     if keys.prefix or keys.start or keys.end:
         raise messages.invalid("prefix_text", f"excludes {kind}.range.prefix, start and end")

@@ -13,7 +13,7 @@ from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
 from holdfast.errors import HoldfastError, Reason, error
-from holdfast.keys import DEFAULT_NAMESPACE
+from holdfast.keys import DEFAULT_NAMESPACE, LOWEST_KEY
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
@@ -21,6 +21,7 @@ from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
 from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_node.requests import messages
+from holdfast_node.requests.omissions import ALL_KEYS
 from holdfast_node.requests.request import RequestSpec, for_gets
 from holdfast_node.rpc import convert
 
@@ -168,9 +169,14 @@ def _delete(request: pb.DeleteRequest) -> RequestSpec:
     for name in given:
         # An empty variable in somebody's script must not delete everything.
         if not getattr(request, name):
-            raise messages.invalid(name, "is empty; to delete every key give an empty delete.range")
+            raise messages.invalid(name, f"is empty; {ALL_KEYS}")
     if given:
         convert.fill_range(operation.delete.range, request, "delete.range")
+    if request.all_keys:
+        keys = operation.delete.range
+        if keys.prefix or keys.start or keys.end:
+            raise messages.invalid("all_keys", "excludes a prefix, a start and an end")
+        keys.start = LOWEST_KEY
     if not operation.delete.HasField("range"):
         namespace, operation.key = key_of(request.key)
     elif request.key.WhichOneof("name") is not None:

@@ -14,7 +14,7 @@ from datetime import timedelta
 from typing import Final, TypeVar
 
 from holdfast._shared.protocol.argument_types import invalid, octets, real, text, whole, wrong_type
-from holdfast.keys import KEY_BYTES_MAX, NAMESPACE, VALUE_BYTES_MAX, KeyRange
+from holdfast.keys import KEY_BYTES_MAX, LOWEST_KEY, NAMESPACE, VALUE_BYTES_MAX, KeyRange
 from holdfast.types import Level, WatchPoint
 
 TTL_MS_MIN: Final = 10
@@ -62,6 +62,35 @@ def ttl_in_ms(ttl_ms: int | None, ttl: float | timedelta | None, field: str = "t
     if number and not TTL_MS_MIN <= number <= TTL_MS_MAX:
         raise invalid(field, f"{_TTL_BOUNDS}, not {number} ms")
     return number
+
+
+def new_ttl_in_ms(ttl_ms: int | None, ttl: float | timedelta | None, field: str) -> int:
+    """Validates the TTL of a touch, which is required, and returns it in ms."""
+    if ttl_ms is None and ttl is None:
+        raise invalid(field, "is required: give ttl or ttl_ms, or ttl_ms=0 if the key must never expire")
+    return ttl_in_ms(ttl_ms, ttl, field)
+
+
+def range_to_delete(
+    prefix: str | bytes | None, start: str | bytes | None, end: str | bytes | None, *, all_keys: bool
+) -> KeyRange:
+    """Validates the range of a delete.
+
+    A node sees only its shards' parts of the range, so it cannot tell that the caller has named no bound.
+    """
+    named = {"prefix": prefix, "start": start, "end": end}
+    given = {name: bound for name, bound in named.items() if bound is not None}
+    if all_keys:
+        if given:
+            raise invalid("all_keys", "excludes prefix, start and end")
+        return KeyRange(LOWEST_KEY, b"")
+    if not given:
+        raise invalid("delete.range", "give prefix, start or end, or all_keys=True to delete every key")
+    keys = key_range(prefix, start, end)
+    for name, bound in given.items():
+        if not bound:
+            raise invalid(f"range.{name}", "is empty; to delete every key, give all_keys=True instead")
+    return keys
 
 
 def key_range(
@@ -315,8 +344,8 @@ class Step:
     def touch(
         cls, key: str | bytes, *, ttl_ms: int | None = None, ttl: float | timedelta | None = None
     ) -> Step:
-        """Changes the key's time to live."""
-        return cls("touch", key_bytes(key, "txn.key"), ttl_ms=ttl_in_ms(ttl_ms, ttl, "txn.touch.ttl_ms"))
+        """Changes the key's time to live. `ttl_ms=0` removes it."""
+        return cls("touch", key_bytes(key, "txn.key"), ttl_ms=new_ttl_in_ms(ttl_ms, ttl, "txn.touch.ttl_ms"))
 
 
 Part = TypeVar("Part", Compare, Step)

@@ -172,7 +172,7 @@ function encodeDelete(options: Deletion): Buffer {
 }
 
 function encodeIncrement({ by = 1n, initial, minimum, maximum, ttlMs }: check.Checked<typeof check.INCREMENT>): Buffer {
-  const writer = new Writer().int64(1, by).int64(2, initial);
+  const writer = new Writer().optionalInt64(1, by).int64(2, initial);
   return writer.optionalInt64(3, minimum).optionalInt64(4, maximum).uint(5, ttlMs).finish();
 }
 
@@ -198,7 +198,7 @@ export function increment(key: Binary, options: check.Checked<typeof check.INCRE
 
 /** ttlMs: 0 for no expiry. */
 export function touch(key: Binary, ttlMs: number): Operation<Result> {
-  return new Write(TOUCH, key, new Writer(16).uint(1, ttlMs).finish(), true);
+  return new Write(TOUCH, key, new Writer(16).optionalInt64(1, BigInt(ttlMs)).finish(), true);
 }
 
 /** A checked compare or step of a transaction. */

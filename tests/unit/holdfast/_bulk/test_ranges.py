@@ -131,7 +131,7 @@ def test_a_range_delete_is_repeated_with_the_shards_of_the_error(aware):
         async with ReshapedCluster(2) as cluster, holdfast.connect(cluster.endpoints) as client:
             wanted = await filled(client)
             cluster.split(b"k", aware=aware)
-            deleted = await client.delete_range(prefix="")
+            deleted = await client.delete_range(all_keys=True)
             left = [item.key async for item in client.scan()]
             return len(wanted), deleted, left
 

@@ -17,12 +17,12 @@ CALLS = {
     "delete": lambda c: c.delete("k"),
     "compare_and_set": lambda c: c.compare_and_set("k", 0, "v"),
     "increment": lambda c: c.increment("n"),
-    "touch": lambda c: c.touch("k"),
+    "touch": lambda c: c.touch("k", ttl=1),
     "get_many": lambda c: c.get_many(["k"]),
     "put_many": lambda c: c.put_many({"k": "v"}),
     "scan_page": lambda c: c.scan_page(),
     "scan": lambda c: anext(c.scan()),
-    "delete_range": lambda c: c.delete_range(prefix=""),
+    "delete_range": lambda c: c.delete_range(all_keys=True),
     "txn": lambda c: c.txn(then=[holdfast.Step.get("k")]),
 }
 

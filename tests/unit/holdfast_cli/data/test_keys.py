@@ -103,7 +103,7 @@ def test_touch_gives_a_new_lifetime(console):
 
     assert console.run("touch", "k", "--ttl", "2h").exit_code == 0
     assert console.json("get", "k")["ttl_ms"] == 7_200_000
-    assert console.run("touch", "nothing").exit_code == 1
+    assert console.run("touch", "nothing", "--ttl", "never").exit_code == 1
 
 
 def test_a_session_file_connects_commands(console, tmp_path):

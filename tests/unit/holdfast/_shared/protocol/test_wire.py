@@ -79,7 +79,7 @@ def test_the_default_namespace_is_left_out():
             wire.increment(-2, 5, None, 0, 0),
             pb.Operation(increment=pb.Increment(by=-2, initial=5, maximum=0)),
         ),
-        (wire.touch(0), pb.Operation(touch=pb.Touch())),
+        (wire.touch(0), pb.Operation(touch=pb.Touch(ttl_ms=0))),
         (
             wire.scan(KeyRange(b"a", b""), 7, True, Level.ANY, 0, False),
             pb.Operation(scan=pb.Scan(range=pb.KeyRange(start=b"a"), limit=7, keys_only=True, level=4)),

@@ -300,7 +300,7 @@ def test_a_caller_that_reports_its_answers_never_fills_the_table_of_repeats(
             for sequence in sequences:
                 name = pb.RequestId(session=bytes(16), sequence=sequence, not_after_ms=until)
                 name.answered_below = sequence if reports else 0
-                await stub.Increment(pb.IncrementRequest(key=KEY, request_id=name))
+                await stub.Increment(pb.IncrementRequest(key=KEY, increment={"by": 0}, request_id=name))
 
         await count(range(1, 30), reports=True)
         assert (await refusal(count(range(30, 60), reports=False)))[1].reason == Reason.BUSY

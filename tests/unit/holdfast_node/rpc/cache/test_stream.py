@@ -290,7 +290,7 @@ def test_unknown_namespaces_and_crossing_ranges_are_refused(tmp_path: Path) -> N
         until = await stamped(call, welcome)
         await call.write(frame(get(2, b"k"), namespace="nope"))
         unknown = (await results_of(call, 1))[2]
-        wide = pb.Operation(sequence=3, not_after_ms=until, delete=pb.Delete(range=pb.KeyRange()))
+        wide = pb.Operation(sequence=3, not_after_ms=until, delete=pb.Delete(range={"start": b"\0"}))
         scan = pb.Operation(sequence=4, scan=pb.Scan())
         await call.write(frame(wide, scan))
         found = await results_of(call, 2)
