@@ -286,14 +286,17 @@ def test_transfer_leader_returns_when_the_new_leader_leads(
     assert holdfast("put", "after/transfer", "1").status == OK
 
 
-def test_load_reports_what_the_cluster_evicted(holdfast: Holdfast) -> None:
-    """The keys that are left and the evicted ones are all that were loaded."""
-    holdfast("namespace", "create", "small", "--budget", "1MiB")
-    rows = "".join(f"{number},{'x' * 1000}\n" for number in range(2000))
-    counts = holdfast.json("load", "-n", "small", "-", stdin=rows)
-    left = int(holdfast("scan", "-n", "small", "--count").out)
-    assert (counts["loaded"], counts["evicted"]) == (2000, 2000 - left)
-    assert left < 2000
+def test_load_fails_if_the_cluster_has_evicted_its_keys(holdfast: Holdfast) -> None:
+    """The keys that are left and the evicted ones are all that were loaded. Older keys may make room."""
+    holdfast("namespace", "create", "small", "--budget", "1MiB", "--eviction", "lru")
+    rows = [f"{number},{'x' * 1000}\n" for number in range(2010)]
+    done = holdfast("load", "-n", "small", "-", "-o", "json", stdin="".join(rows[:2000]))
+    counts, left = json.loads(done.out), int(holdfast("scan", "-n", "small", "--count").out)
+    assert (counts["loaded"], counts["evicted"], counts["missing"]) == (2000, 2000 - left, 2000 - left)
+    assert (done.status, "holdfast namespace set small" in done.err) == (REFUSED, True)
+
+    more = holdfast.json("load", "-n", "small", "-", stdin="".join(rows[2000:]))
+    assert (more["evicted"] > 0, more["missing"]) == (True, 0)
 
 
 # Whatever could be taken for markup: separators, quotes, line ends, blanks, names of columns, broken text.

@@ -9,8 +9,8 @@ from contextlib import aclosing
 from holdfast_cli.bulk.pipeline import Page
 from holdfast_cli.files.background import BATCH_ROWS, batches
 from holdfast_cli.files.errors import RowReporter
+from holdfast_cli.files.expiry import EXPIRED
 from holdfast_cli.files.opening import OpenFile
-from holdfast_cli.files.redis.keys import EXPIRED
 from holdfast_cli.files.rows import BadRow, Row
 
 

@@ -19,4 +19,5 @@ load_on_use(
     "txn",
     "txn_spec",
     "watch",
+    "written_keys",
 )

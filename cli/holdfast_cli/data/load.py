@@ -33,6 +33,7 @@ from holdfast_cli.commands import (
 from holdfast_cli.data import dry_runs, evictions, loader
 from holdfast_cli.data.client import client_options, open_client
 from holdfast_cli.files.errors import FileError, RowReporter
+from holdfast_cli.files.expiry import EXPIRED
 from holdfast_cli.files.load_progress import LoadProgress, size_of
 from holdfast_cli.files.opening import FileOptions, OpenFile, open_file
 from holdfast_cli.files.options import file_options
@@ -116,7 +117,8 @@ def load(
 
     If the input is ambiguous, it is refused before anything is written. Rows that fail later are reported
     with their line numbers, and the other rows are loaded. The exit code is 4 if the outcome of any row is
-    unknown, otherwise 3 if any row was refused, and otherwise 1 if any row could not be read.
+    unknown, otherwise 3 if any row was refused or has been evicted again, and otherwise 1 if any row could
+    not be read.
     """  # noqa: D301 click keeps the line breaks after \b
     pipeline = _pipeline(source, state, (namespace, *asked.items()))
     warnings = RowReporter(note, shown=1, unit="key" if isinstance(source, str) else "line")
@@ -199,10 +201,16 @@ def _load(
     problems.finish()
     _note_repeats(rows.repeats, file)
     left_out = warnings.counts + problems.counts if isinstance(file.lines, Server) else Counter[str]()
-    left_out += Counter({keys.EXPIRED: rows.counts["expired"]})
+    left_out[EXPIRED] = warnings.counts[EXPIRED] + rows.counts["expired"]
+    left_out = +left_out
     _summarize(options, rows, took, left_out)
     if stopped is not None:
         raise CommandError(f"stopped: {stopped}. {again}", rows.exit_code() or EXIT_ERROR)
+    if missing := rows.counts["missing"]:
+        note(
+            f"the cluster no longer has {count_text(missing, 'key')} of this load: give the namespace more"
+            f" room with `holdfast namespace set {namespace}`, and load again"
+        )
     if rows.exit_code():
         click.get_current_context().exit(rows.exit_code())
 
@@ -210,7 +218,7 @@ def _load(
 def _summarize(options: Options, rows: Loader, took: float, left_out: Counter[str]) -> None:
     counts = rows.counts
     if options.is_json:
-        totals = {outcome: counts[outcome] for outcome in ("loaded", "refused", "unknown", "bad")}
+        totals = {outcome: counts[outcome] for outcome in ("loaded", "refused", "unknown", "bad", "missing")}
         causes = {"left_out": dict(left_out)} if left_out else {}
         print_json({**totals, "seconds": round(took, 3), "evicted": rows.evicted, **causes})
         return

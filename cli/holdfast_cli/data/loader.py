@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import tempfile
 from collections import Counter
 from collections.abc import AsyncIterator
 from functools import partial
 from typing import Final
 
-from holdfast._admin.clients import adopt_versions, put_items
+from holdfast._admin.clients import adopt_versions, evicts, put_items
 from holdfast._shared.retry import is_transient
 from holdfast._shared.text_files import TextFileError
 from holdfast.client import Client
@@ -15,12 +16,13 @@ from holdfast.errors import HoldfastError, Reason, SomeFailedError
 from holdfast.types import Outcome
 
 from holdfast_cli.bulk.pipeline import Page, Pipeline, patient
-from holdfast_cli.commands import EXIT_ERROR, EXIT_REFUSED, EXIT_UNKNOWN, Options, explain
+from holdfast_cli.commands import EXIT_ERROR, EXIT_REFUSED, EXIT_UNKNOWN, Options, explain, note
 from holdfast_cli.data.evictions import evicted_between, eviction_counters
+from holdfast_cli.data.written_keys import WrittenKeys
 from holdfast_cli.files.background import Batch
 from holdfast_cli.files.errors import FileError, RowReporter
+from holdfast_cli.files.expiry import now_ms, ttl_now_ms
 from holdfast_cli.files.load_progress import LoadProgress
-from holdfast_cli.files.redis.keys import now_ms, ttl_now_ms
 from holdfast_cli.files.repeats import Repeats
 from holdfast_cli.files.rows import BadRow, Row
 
@@ -36,9 +38,13 @@ class LoadStoppedError(Exception):
 class Loader:
     """Writes rows and counts them by outcome: loaded, refused, unknown, bad (unreadable), expired.
 
+    `missing` counts the loaded keys that were gone again at the end.
+
     Attributes:
         evicted: How many of the namespace's keys the cluster evicted during the load, or None if unknown.
     """
+
+    _written: WrittenKeys
 
     def __init__(self, pipeline: Pipeline, progress: LoadProgress, problems: RowReporter) -> None:
         self.counts: Counter[str] = Counter()
@@ -48,25 +54,41 @@ class Loader:
         self._pipeline, self._progress = pipeline, progress
         self._problems = problems
         self._consecutive_failures = 0
+        self._is_unchecked = False
 
     def __repr__(self) -> str:
         return f"<Loader {dict(self.counts)}>"
 
     async def load(self, client: Client, pages: AsyncIterator[Page], options: Options) -> None:
-        """Writes all rows, and counts what the cluster evicts during the load."""
+        """Writes all rows, and checks that the cluster has kept them."""
         before = await eviction_counters(options, client)
         stopped: Exception | None = None
-        try:
-            with patient(client, options):
-                self.namespace = client.namespace
+        self.namespace = client.namespace
+        with tempfile.TemporaryFile() as file, patient(client, options):
+            self._written = WrittenKeys(file)
+            try:
                 await self._pipeline.bind(client)
                 await self._pipeline.run(pages, partial(self._write, client), self._show)
-        except (LoadStoppedError, FileError, TextFileError) as error:
-            stopped = error
-        if before is not None and self.counts["loaded"]:
-            self.evicted = evicted_between(before, await eviction_counters(options, client))
-        if stopped is not None:
-            raise stopped
+            except (LoadStoppedError, FileError, TextFileError) as error:
+                stopped = error
+            if before is not None and self.counts["loaded"]:
+                self.evicted = evicted_between(before, await eviction_counters(options, client))
+            if stopped is not None:
+                raise stopped
+            if self.counts["loaded"] and self.evicted != 0:
+                await self._count_missing(client)
+
+    async def _count_missing(self, client: Client) -> None:
+        """Reads the keys back, because the counters include others' keys, and need a monitor's permission."""
+        try:
+            if await evicts(client):
+                self.counts["missing"] = await self._written.count_missing(client)
+        except HoldfastError as error:
+            self._is_unchecked = True
+            note(
+                f"cannot check that the keys were not evicted again: {explain(error)}. That needs the"
+                " permission read, or a namespace with --noevict"
+            )
 
     def _show(self) -> None:
         self._progress.show(self.counts["loaded"])
@@ -92,9 +114,12 @@ class Loader:
         self.counts["expired"] += len(rows) - len(alive)
         rows = alive
         await adopt_versions(client, [(row.key, row.value) for row in rows])
+        items = [(row.key, (row.value, ttl_now_ms(row))) for row in rows]
+        written = [(key, ttl_ms and now + ttl_ms) for key, (_, ttl_ms) in items]
         try:
             if rows:
-                await put_items(client, [(row.key, (row.value, ttl_now_ms(row))) for row in rows])
+                await put_items(client, items)
+                self._written.add(written)
             self.counts["loaded"] += len(rows)
             self._consecutive_failures = 0
         except SomeFailedError as error:
@@ -117,7 +142,8 @@ class Loader:
 
     def exit_code(self) -> int:
         """Returns the exit code of the most serious outcome."""
-        for outcome, code in (("unknown", EXIT_UNKNOWN), ("refused", EXIT_REFUSED), ("bad", EXIT_ERROR)):
-            if self.counts[outcome]:
-                return code
-        return 0
+        if self.counts["unknown"] or self._is_unchecked:
+            return EXIT_UNKNOWN
+        if self.counts["refused"] or self.counts["missing"]:
+            return EXIT_REFUSED
+        return EXIT_ERROR if self.counts["bad"] else 0

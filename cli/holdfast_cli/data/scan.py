@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+import time
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -29,7 +30,7 @@ from holdfast_cli.output import (
 
 if TYPE_CHECKING:
     from holdfast.client import Client
-    from holdfast.types import Item, Page
+    from holdfast.types import Page
 
 EXAMPLES = """
 # List all keys of a device
@@ -80,7 +81,6 @@ def scan(
     bounds: dict[str, Any] = {"prefix": parse_bytes(prefix)}
     if not prefix:
         bounds = {name: parse_bytes(text or "") or None for name, text in (("start", start), ("end", end))}
-    line = _json_line if options.is_json else _text_line
 
     async def print_keys(client: Client) -> int:
         count, ages_ms = 0, set()
@@ -88,7 +88,8 @@ def scan(
             count += len(page.items)
             ages_ms.add(page.served.age_ms)
             if page.items and not count_only:
-                click.echo("\n".join(line(item, page, keys_only) for item in page.items))
+                lines = _json_lines(page, keys_only) if options.is_json else _text_lines(page, keys_only)
+                click.echo("\n".join(lines))
         if level is None and bound_ms is None:
             print_staleness(ages_ms)
         return count
@@ -120,11 +121,15 @@ async def pages(
         cursor = page.next
 
 
-def _json_line(item: Item, page: Page, keys_only: bool) -> str:
-    value = {} if keys_only else bytes_field("value", item.value)
-    fields = {**bytes_field("key", item.key), **value, "revision": item.revision, "ttl_ms": item.ttl_ms}
-    return json_line({**fields, **served_fields(page.served)})
+def _json_lines(page: Page, keys_only: bool) -> Iterator[str]:
+    """Formats a page that has just been read. `holdfast load` counts each TTL from that time."""
+    of_page = {"read_at_ms": time.time_ns() // 1_000_000, **served_fields(page.served)}
+    for item in page.items:
+        value = {} if keys_only else bytes_field("value", item.value)
+        fields = {**bytes_field("key", item.key), **value, "revision": item.revision, "ttl_ms": item.ttl_ms}
+        yield json_line({**fields, **of_page})
 
 
-def _text_line(item: Item, _page: Page, keys_only: bool) -> str:
-    return bytes_text(item.key) if keys_only else f"{bytes_text(item.key)}\t{bytes_text(item.value)}"
+def _text_lines(page: Page, keys_only: bool) -> Iterator[str]:
+    for item in page.items:
+        yield bytes_text(item.key) if keys_only else f"{bytes_text(item.key)}\t{bytes_text(item.value)}"

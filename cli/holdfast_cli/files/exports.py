@@ -14,12 +14,16 @@ from holdfast._shared.row_errors import RowError
 from holdfast._shared.text_files import LINE_CHARACTERS_MAX
 
 from holdfast_cli.files.json_rows import Parsed
-from holdfast_cli.files.rows import BadRow, WarningCallback, decode_base64
+from holdfast_cli.files.rows import BadRow, bad_row, decode_base64
 
 _ETCD_HEAD: Final = re.compile(r'\{\s*"header"\s*:\s*\{[^{}]*\}\s*(?:,\s*"kvs"\s*:\s*\[|\})')
 _ETCD_END: Final = re.compile(r'\]\s*(?:,\s*"(?:more|count)"\s*:\s*"?\w+"?\s*)*\}')
 _VALUE: Final = re.compile(r'"value"\s*:\s*"([^"]*)"', re.IGNORECASE)
 _STRING: Final = r'"(?:[^"\\]|\\.)*"'
+_LEASES: Final = (
+    "to turn leases into TTLs, see docs/guide/importing.md#migrate-from-etcd. To keep such keys for good,"
+    " filter the export with jq -c '.kvs[] | del(.lease)'"
+)
 
 
 class Export(NamedTuple):
@@ -38,7 +42,7 @@ class Export(NamedTuple):
     fields: Callable[[dict[str, Any]], dict[str, Any] | None]
     chunks: Callable[[Iterable[str]], Iterable[str]] = iter
 
-    def rows(self, items: Iterable[Parsed], warn: WarningCallback) -> Iterator[Parsed]:
+    def rows(self, items: Iterable[Parsed]) -> Iterator[Parsed]:
         """Yields each row of the export with Holdfast's field names, or a BadRow."""
         for item in items:
             if isinstance(item, BadRow):
@@ -50,11 +54,9 @@ class Export(NamedTuple):
                 text = f"this is not a row of {self.name}: {str(value)[:80]}"
                 yield BadRow(line, text, f"not a row of {self.name}")
                 continue
-            if "lease" in value:
-                warn(
-                    line, "the key has a lease in etcd",
-                    "the key has a lease, whose time the export does not include: it is stored without a TTL",
-                )  # fmt: skip
+            if value.get("lease", "0") != "0":
+                yield bad_row(line, RowError("the key has a lease, whose time the export lacks", _LEASES))
+                continue
             yield line, fields
 
 

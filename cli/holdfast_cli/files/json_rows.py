@@ -17,6 +17,7 @@ from holdfast._shared.text_files import LINE_CHARACTERS_MAX, undecoded
 
 from holdfast_cli.files.columns import Base64Text, Columns, find_columns
 from holdfast_cli.files.errors import cause_of
+from holdfast_cli.files.expiry import EXPIRED, deadline_ms, now_ms
 from holdfast_cli.files.rows import (
     BLANKS,
     BadRow,
@@ -45,6 +46,8 @@ _LITERAL: Final = len("false")
 _OBJECT_ON_LINE: Final = re.compile(r"\n[\s,\[]*\{")
 _OPENS_ALONE: Final = re.compile(r"\{[ \t]*\r?\n")
 _STRING: Final = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?')
+READ_AT: Final = "read_at_ms"
+"""The field in which `holdfast scan -o json` records when the key had its `ttl_ms` left."""
 Parsed = tuple[int, Any] | BadRow
 
 
@@ -233,15 +236,21 @@ def _not_json(line: int, error: Exception, text: str) -> BadRow:
     return bad_row(line, RowError("not JSON", str(error)))
 
 
-def json_rows(items: Iterable[Parsed], warn: WarningCallback) -> Iterator[Row | BadRow]:
-    """Converts the values from `by_line` or `across_lines` to rows."""
+def json_rows(
+    items: Iterable[Parsed], warn: WarningCallback, ttls_from: str | None = None
+) -> Iterator[Row | BadRow]:
+    """Converts the values from `by_line` or `across_lines` to rows, and leaves out expired copies."""
     for item in items:
         if isinstance(item, BadRow):
             yield item
             continue
         line, fields = item
         try:
-            yield _row(line, fields, warn)
+            row = _dated(_row(line, fields, warn), fields, ttls_from)
+            if row.ttl_ms is not None and row.ttl_ms <= 0:
+                warn(line, EXPIRED, f"{row.key[:80]!r}: {EXPIRED}")
+            else:
+                yield row
         except RowError as error:
             yield bad_row(line, error)
         except RecursionError:  # a value that json could read, but that is too deep to be written again
@@ -281,7 +290,8 @@ def _columns(names: tuple[str, ...]) -> Columns[str]:
 def _row(line: int, fields: Any, warn: WarningCallback) -> Row:
     columns = columns_of(fields)
     for name in columns.unknown:
-        warn(line, f"the field {name} is not used", f"the field {name} is not used")
+        if name != READ_AT:
+            warn(line, f"the field {name} is not used", f"the field {name} is not used")
     key = _bytes(fields, "key", columns.key, columns.key_b64, columns.base64_text)
     value = _bytes(fields, "value", columns.value, columns.value_b64, columns.base64_text)
     check_sizes(key, value)
@@ -291,6 +301,20 @@ def _row(line: int, fields: Any, warn: WarningCallback) -> Row:
         text = "the key begins or ends with blanks, which are kept"
         warn(line, text, f"{key!r}: blanks around the key are kept")
     return Row(line, key, value, _ttl_ms(fields, columns))
+
+
+def _dated(row: Row, fields: dict[str, Any], ttls_from: str | None) -> Row:
+    """Gives the copy of a key its deadline, and the time that is left now. Other rows stay as they are."""
+    is_copy = READ_AT in fields or "served_by" in fields  # 0.7.0 and older did not record the time
+    if row.ttl_ms is None or not (is_copy or ttls_from):
+        return row
+    read_at = fields.get(READ_AT)
+    if read_at is not None and not (isinstance(read_at, str) and read_at.isdecimal()):
+        raise RowError(f"{READ_AT}: must be whole milliseconds since 1970", f"not {json_text(read_at)[:80]}")
+    expires_ms = deadline_ms(row.ttl_ms, ttls_from, None if read_at is None else int(read_at))
+    now = now_ms()
+    expires_ms = min(expires_ms, now + row.ttl_ms)  # the exporter's clock may be ahead
+    return row._replace(ttl_ms=expires_ms - now, expires_ms=expires_ms)
 
 
 def _bytes(

@@ -33,6 +33,7 @@ class FileOptions(NamedTuple):
     columns: tuple[str, ...] | None = None
     encoding: str | None = None
     redis_db: int | None = None
+    ttls_from: str | None = None
 
 
 class Input(Protocol):
@@ -85,6 +86,8 @@ def open_file(file: BinaryIO, options: FileOptions, warn: WarningCallback) -> Op
     encoding = lines.encoding.upper().removesuffix("-SIG")
     if form in ("json", "jsonl"):
         return _open_json(lines, block, first, options, warn, encoding)
+    if options.ttls_from is not None:
+        raise FileError("--ttls-from is for JSON and for Redis dumps; a table's TTLs count from the load")
     if form == "tsv":
         options = options._replace(separator=options.separator or "\t")
     if not first:
@@ -109,9 +112,9 @@ def _open_redis(
             return snapshots.read(content), "a snapshot of Redis"
     if commands.RESP_BEGINS.match(head) or commands.TEXT_BEGINS.match(head):
         with lines.as_bytes() as content:
-            return commands.read(content), "commands of Redis"
+            return commands.read(content, options.ttls_from), "commands of Redis"
     block = "".join(lines.first_block(FIRST_BLOCK_PAUSE_S, _MANY_ROWS_IN_A_LINE)).lstrip(BLANKS)
-    redis_keys = json_dumps.read(lines, block) if block.startswith(("{", "[")) else None
+    redis_keys = json_dumps.read(lines, block, options.ttls_from) if block.startswith(("{", "[")) else None
     return None if redis_keys is None else (redis_keys, "a dump of Redis in JSON")
 
 
@@ -127,7 +130,7 @@ def _open_json(
     export = exports.recognise("".join(block).lstrip(BLANKS))
     if export is not None:
         lines.read_in_chunks()
-        values = export.rows(json_rows.across_lines(export.chunks(lines)), warn)
+        values = export.rows(json_rows.across_lines(export.chunks(lines)))
         return OpenFile(json_rows.json_rows(values, warn), f"{export.name}, {encoding}", lines)
     first_value = next(json_rows.by_line([first]), None)
     is_by_line = not first.startswith("[") and (not isinstance(first_value, BadRow) or _is_broken(block))
@@ -135,9 +138,10 @@ def _open_json(
         sample = next(json_rows.by_line(block) if is_by_line else _across(block), None)
         _check_first(sample)
     if is_by_line:
-        return OpenFile(json_rows.json_rows(json_rows.by_line(lines), warn), f"JSON Lines, {encoding}", lines)
+        rows = json_rows.json_rows(json_rows.by_line(lines), warn, options.ttls_from)
+        return OpenFile(rows, f"JSON Lines, {encoding}", lines)
     lines.read_in_chunks()
-    rows = json_rows.json_rows(json_rows.across_lines(lines), warn)
+    rows = json_rows.json_rows(json_rows.across_lines(lines), warn, options.ttls_from)
     return OpenFile(rows, f"JSON, {encoding}", lines)
 
 

@@ -7,6 +7,7 @@ import codecs
 import click
 
 from holdfast_cli.commands import Function
+from holdfast_cli.files.expiry import parse_start
 from holdfast_cli.files.opening import FORMATS
 from holdfast_cli.files.tables import SEPARATOR_NAMES
 
@@ -29,6 +30,16 @@ def _encoding(_ctx: click.Context, _parameter: click.Parameter, name: str | None
         raise click.BadParameter(
             f"{name!r} is not known; use a name such as cp1252, latin-1, utf-16-le"
         ) from None
+
+
+def _ttls_from(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
+    """Validates --ttls-from. It stays text, so that a resumed command has the same options."""
+    try:
+        if text is not None:
+            parse_start(text)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+    return text
 
 
 def _columns(_ctx: click.Context, _parameter: click.Parameter, names: str | None) -> tuple[str, ...] | None:
@@ -59,6 +70,11 @@ _OPTIONS = (
         "--redis-db", type=click.IntRange(min=0), metavar="N",
         help="Read only this database from a Redis dump. Default: the first one; keys in other databases are"
         " reported.",
+    ),
+    click.option(
+        "--ttls-from", metavar="TIME", callback=_ttls_from,
+        help="When the remaining TTLs in a dump or export were measured, such as 2026-03-01T14:30Z, or `now`"
+        " to start them again. Default: the time that the file records.",
     ),
 )  # fmt: skip
 

@@ -22,7 +22,7 @@ from holdfast.patterns._caching import caching
 
 from holdfast_cli.bulk.pipeline import Pipeline, all_of
 from holdfast_cli.commands import note
-from holdfast_cli.files.redis.keys import ttl_now_ms
+from holdfast_cli.files.expiry import ttl_now_ms
 from holdfast_cli.files.rows import BadRow, Row
 from holdfast_cli.warm.sources import Pages
 

@@ -140,6 +140,11 @@ def client_of(
     return Client(client._backend, client._watches, namespace=namespace, level=level, timeout_s=timeout_s)
 
 
+async def evicts(client: Client) -> bool:
+    """Returns whether the client's namespace may evict keys."""
+    return await client._backend.evicts(client.namespace, client.timeout_s)
+
+
 async def put_items(client: Client, items: Sequence[tuple[bytes, tuple[bytes, int]]]) -> None:
     """Writes validated `(key, (value, ttl_ms))` items like `put_many`, but each with its own TTL."""
     await put_all(client._backend, client.namespace, items, client.timeout_s)

@@ -12,8 +12,11 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any, BinaryIO, Final
 
+from holdfast._shared.row_errors import RowError
+
 from holdfast_cli.files.errors import FileError
-from holdfast_cli.files.redis.keys import ADVICE, RedisKey, collection, now_ms
+from holdfast_cli.files.expiry import deadline_ms
+from holdfast_cli.files.redis.keys import ADVICE, RedisKey, collection
 
 BYTES_MAX: Final = 1 << 30
 
@@ -45,7 +48,7 @@ _WITHOUT_EFFECT: Final = ("MULTI", "EXEC", "FUNCTION", "XGROUP")
 Command = tuple[int, list[bytes]]
 
 
-def read(content: BinaryIO) -> Iterator[RedisKey]:
+def read(content: BinaryIO, ttls_from: str | None) -> Iterator[RedisKey]:
     """Replays the whole file and returns the resulting keys, or raises FileError."""
     data = bytearray()
     while block := content.read(1 << 20):
@@ -53,7 +56,7 @@ def read(content: BinaryIO) -> Iterator[RedisKey]:
         if len(data) > BYTES_MAX:
             raise FileError(f"a file of Redis commands may have at most {BYTES_MAX >> 30} GiB: {ADVICE}")
     is_resp = RESP_BEGINS.match(data)
-    keys = _Replay().run((_parse_resp if is_resp else _parse_text)(bytes(data)))
+    keys = _Replay(ttls_from).run((_parse_resp if is_resp else _parse_text)(bytes(data)))
     return (key._replace(value=collection(key.kind, key.value), is_from_text=not is_resp) for key in keys)
 
 
@@ -106,7 +109,8 @@ def _escaped(match: re.Match[bytes]) -> bytes:
 class _Replay:
     """Replays Redis commands in memory to compute the resulting keys."""
 
-    def __init__(self) -> None:
+    def __init__(self, ttls_from: str | None) -> None:
+        self._ttls_from = ttls_from
         self._keys: dict[tuple[int, bytes], RedisKey] = {}
         self._db = self._line = 0
 
@@ -114,6 +118,8 @@ class _Replay:
         for self._line, words in commands:
             try:
                 self._apply(words[0].decode().upper(), words[1:])
+            except RowError as error:
+                raise FileError(f"line {self._line}: {error}") from None
             except (ValueError, LookupError):
                 shown = b" ".join(words[:4])[:80]
                 raise FileError(
@@ -128,12 +134,12 @@ class _Replay:
             case "SET", [name, value]:
                 self._put(name, "string", value)
             case "SET", [name, value, unit, amount]:
-                self._put(name, "string", value, _expiry(unit.decode().upper(), amount))
+                self._put(name, "string", value, self._expiry(unit.decode().upper(), amount))
             case (("SETEX" | "PSETEX"), [name, amount, value]):
-                self._put(name, "string", value, _expiry(command, amount))
+                self._put(name, "string", value, self._expiry(command, amount))
             case (("EXPIRE" | "PEXPIRE" | "EXPIREAT" | "PEXPIREAT"), [name, amount]):
                 if key := self._keys.get((self._db, name)):
-                    self._keys[self._db, name] = key._replace(expires_ms=_expiry(command, amount))
+                    self._keys[self._db, name] = key._replace(expires_ms=self._expiry(command, amount))
             case (("DEL" | "UNLINK"), [_, *_]):
                 for name in words:
                     self._keys.pop((self._db, name), None)
@@ -143,6 +149,11 @@ class _Replay:
                 self._put(name, _NOT_STORED[command], None)
             case _ if command not in _WITHOUT_EFFECT:
                 raise ValueError(command)
+
+    def _expiry(self, command: str, amount: bytes) -> int:
+        unit_ms, is_relative = _TIMES[command]
+        time_ms = int(amount) * unit_ms
+        return deadline_ms(time_ms, self._ttls_from) if is_relative else time_ms
 
     def _put(self, name: bytes, kind: str, value: Any, expires_ms: int | None = None) -> RedisKey:
         key = self._keys[self._db, name] = RedisKey(self._line, self._db, name, kind, value, expires_ms)
@@ -169,8 +180,3 @@ def _score(text: bytes) -> float:
     if math.isnan(score := float(text)):
         raise ValueError(text)
     return score
-
-
-def _expiry(command: str, amount: bytes) -> int:
-    unit_ms, is_from_now = _TIMES[command]
-    return int(amount) * unit_ms + (now_ms() if is_from_now else 0)

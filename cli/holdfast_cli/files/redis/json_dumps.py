@@ -19,7 +19,8 @@ from holdfast._shared.row_errors import RowError
 from holdfast._shared.text_files import TextLines
 
 from holdfast_cli.files import json_rows
-from holdfast_cli.files.redis.keys import STORED_TYPES, RedisKey, now_ms
+from holdfast_cli.files.expiry import deadline_ms
+from holdfast_cli.files.redis.keys import STORED_TYPES, RedisKey
 from holdfast_cli.files.rows import BadRow, Number, RepeatedFields, bad_row, json_text, ttl_of
 
 _DOCUMENTS: Final = ("json", "rejson-rl")  # RedisJSON's types, which are stored as text
@@ -38,7 +39,7 @@ _NAMED: Final = re.compile(
 )
 
 
-def read(lines: TextLines, block: str) -> Iterator[RedisKey | BadRow] | None:
+def read(lines: TextLines, block: str, ttls_from: str | None) -> Iterator[RedisKey | BadRow] | None:
     """Returns the keys of a dump that begins with `block`, or None if the file is not a dump."""
     first = next(json_rows.across_lines([block], is_all=False), None)
     fields = first[1] if first and not isinstance(first, BadRow) and isinstance(first[1], dict) else {}
@@ -51,7 +52,7 @@ def read(lines: TextLines, block: str) -> Iterator[RedisKey | BadRow] | None:
     else:
         return None
     lines.read_in_chunks()
-    return map(_key, items)
+    return (_key(item, ttls_from) for item in items)
 
 
 def _is_from_dump_tool(fields: dict[str, Any]) -> bool:
@@ -89,7 +90,7 @@ def _with_names(chunks: Iterator[str]) -> Iterator[json_rows.Parsed]:
         yield name[0], {**item[1], "key": name[1]}
 
 
-def _key(item: json_rows.Parsed) -> RedisKey | BadRow:
+def _key(item: json_rows.Parsed, ttls_from: str | None) -> RedisKey | BadRow:
     if isinstance(item, BadRow):
         return item
     line, fields = item
@@ -107,7 +108,7 @@ def _key(item: json_rows.Parsed) -> RedisKey | BadRow:
             kind = "hash whose fields expire"
         elif kind in STORED_TYPES and not isinstance(value, list | dict):
             raise TypeError(kind)  # noqa: TRY301 - like a missing field
-        return RedisKey(line, db, name, kind, value, _expires_ms(fields), is_from_text=True)
+        return RedisKey(line, db, name, kind, value, _expires_ms(fields, ttls_from), is_from_text=True)
     except RowError as error:
         return bad_row(line, error)
     except (LookupError, TypeError, AttributeError, ValueError, OverflowError):
@@ -133,21 +134,22 @@ def _string(value: Any, fields: dict[str, Any]) -> bytes:
     return data
 
 
-def _expires_ms(fields: dict[str, Any]) -> int | None:
-    """Returns the expiry in ms since 1970, or None if the key never expires.
-
-    A relative `ttl` counts from now, as in the tools' own loaders.
-    """
+def _expires_ms(fields: dict[str, Any], ttls_from: str | None) -> int | None:
+    """Returns the expiry in ms since 1970, or None if the key never expires."""
+    end_ms = round(float(fields["expireat"]) * 1000) if fields.get("expireat") else None
     ttl = next((fields[name] for name in ("ttl", "absoluteTTL", "expiration") if name in fields), None)
     if ttl is None:
-        return round(float(fields["expireat"]) * 1000) if fields.get("expireat") else None
+        return end_ms
     if not isinstance(ttl, Number):
         if re.match(r"\d{4}-", ttl):
             return round(datetime.fromisoformat(ttl).timestamp() * 1000)
         ttl_ms = ttl_of(ttl)
-        return ttl_ms and now_ms() + ttl_ms
+        return ttl_ms and deadline_ms(ttl_ms, ttls_from)
     seconds = float(ttl)
     # redis-dump-load divides the -1 of PTTL by 1000. Only RIOT, which names no database, writes 0 for never.
     if seconds in (-1, -0.001) or (seconds == 0 and fields.keys() & _TOOL_FIELDS and "db" not in fields):
         return None
-    return round(seconds) if seconds >= _SECONDS_MAX else now_ms() + round(seconds * 1000)
+    if seconds >= _SECONDS_MAX:
+        return round(seconds)
+    left_ms = round(seconds * 1000)
+    return deadline_ms(left_ms, ttls_from, None if end_ms is None else end_ms - left_ms)

@@ -5,16 +5,14 @@ Invariant: every key of the chosen database yields a `Row`, a `BadRow` or the wa
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
-from holdfast._shared.protocol.arguments import TTL_MS_MIN
 from holdfast._shared.row_errors import RowError
 
+from holdfast_cli.files.expiry import EXPIRED, now_ms
 from holdfast_cli.files.rows import BadRow, Number, Row, WarningCallback, check_sizes, json_text, ttl_ms_of
 
-EXPIRED: Final = "the key has expired and is left out"
 FIELDS_EXPIRE: Final = "fields of the hash expire on their own"
 FROM_SERVER: Final = "read the running server with `holdfast load redis://HOST:PORT -n NAMESPACE`"
 ADVICE: Final = f"load a snapshot, as `redis-cli --rdb dump.rdb` writes it, or {FROM_SERVER}"
@@ -43,21 +41,6 @@ class RedisKey(NamedTuple):
     value: Any
     expires_ms: int | None
     is_from_text: bool = False
-
-
-def now_ms() -> int:
-    """Returns the current time in ms since 1970, for comparison with `RedisKey.expires_ms`."""
-    return time.time_ns() // 1_000_000
-
-
-def ttl_now_ms(row: Row) -> int:
-    """Returns the time to live for a write that begins now, or 0 if the key never expires.
-
-    It is recomputed because the row may have waited for a slow cluster.
-    """
-    if row.expires_ms is None:
-        return row.ttl_ms or 0
-    return max(row.expires_ms - now_ms(), TTL_MS_MIN)
 
 
 def rows(keys: Iterable[RedisKey | BadRow], db: int | None, warn: WarningCallback) -> Iterator[Row | BadRow]:

@@ -1,6 +1,6 @@
 """Reads dump.rdb with rdb-py, which follows the many encodings of Redis's versions.
 
-The library needs a path, leaves out streams and values of modules, and does not verify the checksum.
+The library needs a path, leaves out streams and values of modules, and leaves the checksum to us.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import gzip
 import re
 import shutil
+import struct
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -16,7 +17,7 @@ from typing import Any, BinaryIO, Final
 from holdfast._shared.row_errors import RowError
 
 from holdfast_cli.files.errors import FileError
-from holdfast_cli.files.redis import expiring_fields
+from holdfast_cli.files.redis import checksums, expiring_fields
 from holdfast_cli.files.redis.keys import ADVICE, FIELDS_EXPIRE, FROM_SERVER, RedisKey, collection
 
 BEGINS: Final = re.compile(rb"REDIS\d{4}|VALKEY\d{3}")
@@ -58,8 +59,9 @@ def _check(decoder: Callable[[Path], Iterator[Any]], path: Path) -> dict[int, in
             elif "expiry" in item:
                 missing[db] = missing.get(db, 0) - 1
             elif item["type"] == "checksum" and _END.fullmatch(item["checksum"]):
+                checksums.verify(path, item["checksum"])
                 return missing
-    except ValueError as error:
+    except (ValueError, LookupError, struct.error) as error:
         raise FileError(
             f"the Redis snapshot is cut off, damaged or too new ({error}): {FROM_SERVER}"
         ) from None

@@ -12,8 +12,9 @@ from typing import Any, Final, NamedTuple
 from holdfast._shared.row_errors import RowError
 from holdfast.keys import VALUE_BYTES_MAX
 
+from holdfast_cli.files.expiry import now_ms
 from holdfast_cli.files.redis.connections import Command, Connection
-from holdfast_cli.files.redis.keys import FIELDS_EXPIRE, collection, now_ms
+from holdfast_cli.files.redis.keys import FIELDS_EXPIRE, collection
 from holdfast_cli.files.rows import TOO_LARGE
 
 GROUP_BYTES: Final = 4 << 20

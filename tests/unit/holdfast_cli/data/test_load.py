@@ -12,6 +12,7 @@ from holdfast_cli.data.loader import Loader
 
 from tests.unit.holdfast_cli.console import Console
 
+HOUR_MS = 3_600_000
 ROWS = "".join(f'{{"key":"k{i}","value":"{i}"}}\n' for i in range(5))
 
 
@@ -39,6 +40,42 @@ def test_a_copy_of_a_namespace_is_equal():
 
     assert (result.exit_code, "loaded 4 rows" in result.stderr) == (0, True), result.stderr
     assert console.run("scan", "-n", "copy").stdout == console.run("scan").stdout
+
+
+def test_an_exported_key_expires_when_its_original_does():
+    console = Console()
+    console.run("put", "long", "1", "--ttl", "3h")
+    console.run("put", "short", "1", "--ttl", "1h")
+    rows = [json.loads(line) for line in console.run("scan", "-o", "json").stdout.splitlines()]
+    export = json.dumps([row | {"read_at_ms": row["read_at_ms"] - 2 * HOUR_MS} for row in rows])
+
+    def hours_in(cluster):
+        lines = cluster.run("scan", "-o", "json").stdout.splitlines()
+        return {row["key"]: round(row["ttl_ms"] / HOUR_MS) for row in map(json.loads, lines)}
+
+    copy, rescue = Console(), Console()
+    copied = copy.run("load", "-", stdin=export)
+    rescue.run("load", "--ttls-from", "now", "-", stdin=export)
+
+    assert (copied.exit_code, "left out 1 key" in copied.stderr) == (0, True)
+    assert (hours_in(copy), hours_in(rescue)) == ({"long": 1}, {"long": 3, "short": 1})
+
+
+def test_an_older_export_needs_its_time_only_for_keys_that_expire():
+    console = Console()
+    rows = [
+        {"key": f"k{ms}", "value": "1", "revision": 1, "ttl_ms": ms, "served_by": 1} for ms in (0, HOUR_MS)
+    ]
+
+    result = console.run("load", "-", stdin=json.dumps(rows))
+
+    assert (result.exit_code, "--ttls-from" in result.stderr) == (1, True)
+    assert console.run("scan", "--keys-only").stdout == "k0\n"
+
+
+@pytest.mark.parametrize("time", ["", "yesterday", "2026-03-01 14:30", "2999-01-01T00:00Z"])
+def test_the_time_of_a_dump_must_be_a_moment_in_the_past(time):
+    assert Console().run("load", "-", "--ttls-from", time, stdin=ROWS).exit_code == 2
 
 
 def test_a_bad_line_does_not_stop_the_others():

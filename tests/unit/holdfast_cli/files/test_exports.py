@@ -14,7 +14,7 @@ ETCD = {
     "kvs": [
         {"key": "L2Jpbg==", "create_revision": 5, "mod_revision": 5, "version": 1, "value": "AP8="},
         {"key": "YTpb", "create_revision": 4, "mod_revision": 4, "version": 1},
-        {"key": "/w==", "create_revision": 6, "mod_revision": 6, "version": 1, "value": "b24=", "lease": 7},
+        {"key": "/w==", "create_revision": 6, "mod_revision": 6, "version": 1, "value": "b24=", "lease": 0},
     ],
     "count": 3,
 }  # fmt: skip
@@ -37,7 +37,15 @@ def test_keys_of_etcdctl_are_loaded(indent):
         (b"/bin", b"\x00\xff", None), (b"a:[", b"", None), (b"\xff", b"on", None),
     ]  # fmt: skip
     assert read.bad == {}
-    assert ["lease" in remark for remark in read.remarks] == [True]
+
+
+@pytest.mark.parametrize("lease", [7, "7587869373123456789"])
+def test_a_key_with_a_lease_does_not_become_permanent(lease):
+    """etcd's HTTP API writes numbers as text."""
+    read = Read(json.dumps(ETCD | {"kvs": [ETCD["kvs"][0], ETCD["kvs"][2] | {"lease": lease}]}))
+
+    assert [row.key for row in read.rows] == [b"/bin"]
+    assert ["turn leases into TTLs" in why for why in read.bad.values()] == [True]
 
 
 def test_rows_of_etcdctl_may_be_filtered_before():

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import gzip
+import itertools
 import json
 import struct
 import time
 
 import pytest
 from holdfast_cli.files.errors import FileError
-from holdfast_cli.files.redis.keys import ttl_now_ms
+from holdfast_cli.files.expiry import ttl_now_ms
+from holdfast_cli.files.redis.checksums import crc64
 
 from tests.unit.holdfast_cli.files.reading import Read
 
@@ -98,7 +100,7 @@ def dumps() -> dict[str, str]:
 @pytest.mark.parametrize("tool", dumps())
 def test_each_tool_gives_the_same_rows(tool):
     """Each has its own way to say never, in an hour, and expired."""
-    read = Read(dumps()[tool])
+    read = Read(dumps()[tool], ttls_from="now")
 
     assert stored(read) == {b"ever": (b"it's\n", None), b"hour": (b"1", 1), b"hash": (b'{"a":"b"}', None)}
     assert (read.bad, read.remarks) == ({}, ["b'gone': the key has expired and is left out"])
@@ -111,6 +113,54 @@ def test_a_snapshot_is_read(pack):
 
     assert stored(read) == {b"hour": (b"1", 1), b"ever": (BINARY, None), b"hash": (b'{"a":"b"}', None)}
     assert read.bad == {}
+
+
+def test_a_snapshot_must_match_its_checksum():
+    """Redis 7.0.15 has written this one."""
+    whole = bytes.fromhex(
+        "524544495330303130fa0972656469732d76657206372e302e3135fa0a72656469732d62"
+        "697473c040fa056374696d65c222323d6bfa08757365642d6d656dc240550e00fa08616f"
+        "662d62617365c000fe00fb01000005707269636506746869727479ff8f55055dab50e16e"
+    )
+
+    assert [Read(data).keys for data in (whole, whole + b"5e" * 20)] == [{"price": "thirty"}] * 2
+    for damaged in (whole.replace(b"thirty", b"thirsy"), whole[:-1], whole[:-8]):
+        with pytest.raises(FileError, match="its checksum is"):
+            Read(damaged)
+
+
+def test_no_damaged_byte_of_a_snapshot_goes_unnoticed():
+    content = snapshot()[:-8]
+    whole = content + struct.pack("<Q", crc64(content))
+    for at, bit in itertools.product(range(9, len(whole)), (1, 16, 128)):
+        with pytest.raises(FileError):
+            Read(whole[:at] + bytes([whole[at] ^ bit]) + whole[at + 1 :])
+
+
+@pytest.mark.parametrize("tool", ["ruby", "node", "redis-cli"])
+def test_a_remaining_time_counts_from_when_the_dump_was_made(tool):
+    def made(hours_ago):
+        return time.strftime("%FT%TZ", time.gmtime(time.time() - 3600 * hours_ago))
+
+    recent, old = (Read(dumps()[tool], ttls_from=made(hours)) for hours in (0.75, 2))
+
+    assert [round(row.ttl_ms / 60_000) for row in recent.rows if row.ttl_ms] == [15]
+    assert set(old.keys) == {"ever", "hash"}
+
+
+def test_a_remaining_time_without_its_beginning_is_refused():
+    with pytest.raises(FileError, match=r"line 1: .*--ttls-from"):
+        Read("SETEX a 60 1\n")
+    read = Read(dumps()["ruby"])
+
+    assert (set(read.keys), ["--ttls-from" in why for why in read.bad.values()]) == ({"ever", "hash"}, [True])
+
+
+def test_a_dump_that_has_both_times_keeps_the_deadline():
+    key = {"type": "string", "value": "1", "ttl": 3600}
+    read = Read(json.dumps({"old": key | {"expireat": 1000}, "new": key | {"expireat": time.time() + 60}}))
+
+    assert [(row.key, round(row.ttl_ms / 60_000)) for row in read.rows] == [(b"new", 1)]
 
 
 def test_keys_that_the_library_leaves_out_are_reported():
@@ -247,6 +297,6 @@ def test_a_hash_with_fields_that_expire_is_reported(written, name):
 def test_a_row_that_has_waited_keeps_its_deadline(monkeypatch):
     """A slow cluster does not prolong the life of a key."""
     row = Read(snapshot()).rows[0]
-    monkeypatch.setattr("holdfast_cli.files.redis.keys.now_ms", lambda: row.expires_ms - 500)
+    monkeypatch.setattr("holdfast_cli.files.expiry.now_ms", lambda: row.expires_ms - 500)
 
     assert ttl_now_ms(row) == 500
