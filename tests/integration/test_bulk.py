@@ -86,7 +86,7 @@ def prepare_warm(folder, fleet):
         database.executemany(
             "INSERT INTO lamps VALUES (?, 1, ?)", [(k, json.dumps(v)) for k, v in fleet.items()]
         )
-    source = ["--database", "sqlite:///rows.db", "--query", "SELECT * FROM lamps"]
+    source = ["--database", "sqlite:///rows.db", "--query", "SELECT id, row_version, desired FROM lamps"]
     return ["warm", "--devices", "--rate", "100000", *source]
 
 

@@ -59,7 +59,7 @@ class Fleet:
 
 async def race(cluster: ProcessCluster, url: str, database: psycopg.Connection) -> None:
     async def warm() -> None:
-        line = f"warm --devices -n fleet --database '{url}' --query 'SELECT * FROM lamps'"
+        line = f"warm --devices -n fleet --database '{url}' --query 'SELECT id, row_version, a, b FROM lamps'"
         await asyncio.to_thread(command, cluster, line)
 
     async with (

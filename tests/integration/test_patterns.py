@@ -107,7 +107,7 @@ def test_warming_continues_after_a_kill_and_spares_newer_values(cluster, client,
     query, state = "SELECT id, name || ':a 5%' AS name FROM devices;", tmp_path / "state"
     words = ["warm", "--database", url, "--query", query, "--prefix", "d/", "--ttl", "10m", "--state", state]
     words = [sys.executable, "-m", "holdfast_cli", *words, "--endpoints", cluster.endpoints, "-o", "json"]
-    with subprocess.Popen([*words, "--rate", "2"]) as first:
+    with subprocess.Popen([*words, "--rate", "100"]) as first:
         eventually(lambda: state.exists() or first.poll(), "progress")
         first.kill()
     assert sum(json.loads(subprocess.check_output(words)).values()) < 300
@@ -127,7 +127,7 @@ def test_warming_from_a_file_and_a_cluster(cluster, client, tmp_path):
     )
     client.put("f/7", "newer")
     counts = command(cluster, f"warm --cluster {cluster.endpoints} --from-namespace locks --prefix f/")
-    assert counts == {"added": 299, "present": 1, "bad": 0}
+    assert counts == {"added": 299, "present": 1, "changed": 0, "bad": 0}
     assert (client.get("f/7").value, client.get("f/8").ttl_ms // 600_000) == (b"newer", 5)
 
 

@@ -113,12 +113,12 @@ def test_a_value_that_the_driver_cannot_convert_is_one_bad_row(server, driver):
     query = "SELECT * FROM (VALUES (1, date '2024-01-01'), (2, '0044-03-15 BC'), (3, NULL)) AS t (id, day)"
     _, result = warm(server, driver, query)
 
-    assert json.loads(result.stdout) == {"added": 2, "present": 0, "bad": 1}
+    assert json.loads(result.stdout) == {"added": 2, "present": 0, "changed": 0, "bad": 1}
     assert "row b'd/2': column day" in result.stderr
 
 
 @pytest.mark.parametrize("driver", DRIVERS)
-def test_the_query_runs_once(server, driver):
+def test_the_query_runs_once_for_the_keys_and_once_for_the_rows(server, driver):
     """A sequence counts the rows that the database makes."""
     with psycopg.connect(server.url.replace("+psycopg", ""), autocommit=True) as link:
         link.execute(f"CREATE SEQUENCE {driver}")
@@ -127,7 +127,7 @@ def test_the_query_runs_once(server, driver):
         )
 
         assert json.loads(result.stdout)["added"] == 450
-        assert link.execute(f"SELECT last_value FROM {driver}").fetchone() == (450,)
+        assert link.execute(f"SELECT last_value FROM {driver}").fetchone() == (900,)
 
 
 @pytest.mark.parametrize("driver", DRIVERS)

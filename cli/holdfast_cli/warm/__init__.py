@@ -4,4 +4,4 @@ from __future__ import annotations
 
 from holdfast_cli.lazy import load_on_use
 
-load_on_use(__name__, "command", "database", "drivers", "sources", "warming", "device_warming")
+load_on_use(__name__, "command", "database", "drivers", "sources", "warming", "device_warming", "row_warming")

@@ -24,7 +24,7 @@ from holdfast_cli.files.options import file_options
 from holdfast_cli.output import parse_bytes, print_json
 from holdfast_cli.parameters import MILLISECONDS, TTL_MS
 from holdfast_cli.state_files import StateFile
-from holdfast_cli.warm import database, device_warming, sources, warming
+from holdfast_cli.warm import database, device_warming, row_warming, sources, warming
 
 EXAMPLES = """
 # Store database rows as JSON, for Cached(prefix="device/", ttl=600)
@@ -49,7 +49,7 @@ def register(root: click.Group) -> None:
 @click.option(
     "--query",
     metavar="SELECT",
-    help="The query for --database. It runs once, and its first column is the key.",
+    help="The query for --database. Its first column is the key.",
 )
 @click.option("--devices", is_flag=True, help="Store each row of --query as a device's own settings.")
 @click.option(
@@ -96,17 +96,17 @@ def warm(
 ) -> None:  # fmt: skip
     """Warms the cache from a database, a file or a cluster.
 
-    Only missing keys are added. An existing key is never changed, so if several rows have the same key, the
-    first one wins.
+    Only missing keys are added, and an existing key is never changed.
 
     A row from --query is stored in the same way as `Cached` stores a dict of its columns. If the only column
-    besides the key is called value, only that value is stored. If a database row changes after it was read
-    but before it is written, the key can stay stale until it expires.
+    besides the key is called value, only that value is stored. Rows that differ and have the same key are
+    bad. The query runs twice: first to mark the missing keys, and then to fill those that have not been
+    invalidated since. Both passes keep to --rate.
 
     With --devices, the first column names a device, and one must be called row_version. The others are its
-    settings, or one JSON column called desired. A column desired/PATH is a nested setting, and labels/NAME a
-    label. A row replaces the device's own values, unless its document has a newer version. If the row is
-    still older when the query runs again, it counts as bad.
+    settings, or one JSON column called desired, and the query must name each of them. A column desired/PATH
+    is a nested setting, and labels/NAME a label. A row replaces the device's own values, unless its document
+    has a newer version. If the row is still older when the query runs again, it counts as bad.
 
     Bad rows are reported, and the others are stored. The exit code is 1 if there were bad rows, or no rows at
     all.
@@ -131,6 +131,8 @@ def warm(
     work = warming.Warming(pipeline, ttl_ms or 0, stale_ms or 0)
     if devices:
         work = device_warming.DeviceWarming(pipeline, rewinds=rewind)
+    elif url:
+        work = row_warming.RowWarming(pipeline, ttl_ms or 0, stale_ms or 0, rate)
     start, size = parse_bytes(prefix), max(1, min(work.page_rows_max, rate // 20))
 
     def read(at: Any) -> sources.Pages:
@@ -138,7 +140,10 @@ def warm(
             return sources.of_file(file, file_settings, start, size, at)
         if cluster is not None:
             return sources.of_cluster(options, cluster, from_namespace or namespace, start, size, at)
-        return database.pages(url or "", query or "", start, size, at, serializer, devices=devices)
+        source = database.Query(url or "", query or "", start, serializer, devices)
+        return database.pages(
+            source, size, at, work.mark if isinstance(work, row_warming.RowWarming) else None
+        )
 
     async def fill() -> None:
         async with open_client(options, namespace) as client:
@@ -169,7 +174,8 @@ def _report(options: Options, work: warming.Warming) -> None:
     if options.is_json:
         print_json(work.counts)
     if work.has_stored_nothing():
-        note(f"nothing was stored: {'all rows are bad' if work.counts['bad'] else 'the source has no rows'}")
+        why = "all rows are bad or have changed" if any(work.counts.values()) else "the source has no rows"
+        note(f"nothing was stored: {why}")
     if work.counts["bad"] or work.has_stored_nothing():
         click.get_current_context().exit(EXIT_ERROR)
 

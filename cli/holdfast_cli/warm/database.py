@@ -1,7 +1,7 @@
 """Reads a SQL query's rows as cache values in the format of `Cached`, or as device settings.
 
-The query runs once, at the database's pace, into a temporary SQLite file. So a low rate keeps no transaction
-open, the first row of each key is found in bounded memory, and the order of the keys gives a position that
+A query runs at the database's pace into a temporary SQLite file. So a low rate keeps no transaction
+open, the rows of each key are compared in bounded memory, and the order of the keys gives a position that
 holds when the query returns its rows in another order.
 """
 
@@ -11,9 +11,9 @@ import asyncio
 import sqlite3
 import time
 import zlib
-from contextlib import closing
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from holdfast._shared.cached_values import PREFIX_BYTES_MAX, ROW, stored_key
 from holdfast._shared.row_errors import RowError
@@ -32,21 +32,62 @@ SILENCE_S: Final = 60.0
 _POLL_S: Final = 1.0
 
 
-async def pages(
-    url: str, query: str, prefix: bytes, size: int, at: Any, serializer: str | None, *, devices: bool
-) -> Pages:
+Mark = Callable[[Sequence[bytes], int], Awaitable[None]]
+"""Marks some keys of a query that has this many."""
+
+
+class Query(NamedTuple):
+    """A query, and the options that say what its rows become."""
+
+    url: str
+    text: str
+    prefix: bytes
+    serializer: str | None
+    is_for_devices: bool
+
+
+async def pages(query: Query, size: int, at: Any, mark: Mark | None) -> Pages:
     """Runs the query and yields its rows in pages, each with a position that holds its last key.
 
-    Raises CommandError if the query fails or the database stops responding.
+    With `mark`, an earlier run of the query gives that function the keys. Raises CommandError if the query
+    fails or the database stops responding.
     """
-    engine = drivers.engine_of(url)
-    if devices:
-        drivers.use_declared_types(engine)
-    after = bytes.fromhex(at["after"]) if isinstance(at, dict) else None
-    if at is not None and after is None:  # a key in the database's order, which need not be byte order
+    if at is not None and not isinstance(at, dict):  # a key in the database's order, not in byte order
         note("the state file is from an earlier version: starting over, which does not change existing keys")
-    spool = (_DeviceSpool if devices else _Spool)(prefix, serializer)
-    fill = partial(drivers.execute, engine, query, spool.fill, keeps_json_text=serializer == "text")
+    file = await _spooled(query)
+    try:
+        after, check = _resumed(file, at)
+        # Rows without a key come first.
+        rest, values = ("FROM rows", []) if after is None else ("FROM rows WHERE key > ?", [after])
+        if mark is not None:
+            (total,) = file.execute(f"SELECT count(*) {rest}", values).fetchone()
+            listed = file.execute(f"SELECT key, problem {rest} ORDER BY key", values)
+            while some := listed.fetchmany(size):
+                await mark([key for key, problem in some if not problem], total)
+            file.close()
+            file = await _spooled(query)
+        (left,) = file.execute(f"SELECT count(*) {rest}", values).fetchone()
+        rows, size_bytes = list[Row | BadRow](), 0
+        for key, value, why in file.execute(f"SELECT * {rest} ORDER BY key", values):
+            rows.append(BadRow(0, why, why) if why else Row(0, key, value, None))
+            check = _checksum(check, key, value) if key is not None else check
+            left, size_bytes = left - 1, size_bytes + len(value or b"")
+            if len(rows) == size or size_bytes >= PAGE_BYTES or not left:
+                yield Page(rows, {"after": key.hex(), "check": check} if key else None, left=left)
+                rows, size_bytes = [], 0
+    finally:
+        file.close()
+
+
+async def _spooled(query: Query) -> sqlite3.Connection:
+    """Runs the query, and returns the file of a `_Spool` with its rows."""
+    engine = drivers.engine_of(query.url)
+    if query.is_for_devices:
+        drivers.use_declared_types(engine)
+    spool = (_DeviceSpool if query.is_for_devices else _Spool)(query)
+    fill = partial(
+        drivers.execute, engine, query.text, spool.fill, keeps_json_text=query.serializer == "text"
+    )
     filling = asyncio.ensure_future(in_new_thread(fill))
     try:
         while not (await asyncio.wait([filling], timeout=_POLL_S))[0]:
@@ -55,31 +96,17 @@ async def pages(
     finally:
         spool.is_abandoned = True  # the thread may still use the file, so it is left to the garbage collector
         filling.cancel()
-    with closing(spool.file):
-        filling.result()
-        if spool.conflicts:
-            note(
-                f"warning: {spool.conflicts} rows differ from an earlier row of their key, such as"
-                f" {spool.conflict[:80]!r}; the first is kept. Without ORDER BY, any row may be the first"
-            )
-        after, check = _resumed(spool.file, after, at)
-        # Rows without a key come first.
-        rest, values = ("FROM rows", []) if after is None else ("FROM rows WHERE key > ?", [after])
-        (left,) = spool.file.execute(f"SELECT count(*) {rest}", values).fetchone()
-        rows, size_bytes = list[Row | BadRow](), 0
-        for key, value, why in spool.file.execute(f"SELECT * {rest} ORDER BY key", values):
-            rows.append(BadRow(0, why, why) if why else Row(0, key, value, None))
-            check = _checksum(check, key, value) if key is not None else check
-            left, size_bytes = left - 1, size_bytes + len(value or b"")
-            if len(rows) == size or size_bytes >= PAGE_BYTES or not left:
-                yield Page(rows, {"after": key.hex(), "check": check} if key else None, left=left)
-                rows, size_bytes = [], 0
+    if failure := filling.exception():
+        spool.file.close()
+        raise failure
+    return spool.file
 
 
-def _resumed(rows: sqlite3.Connection, after: bytes | None, at: Any) -> tuple[bytes | None, int]:
+def _resumed(rows: sqlite3.Connection, at: Any) -> tuple[bytes | None, int]:
     """Returns the key after which to continue, and the checksum of the rows up to it."""
-    if after is None:
+    if not isinstance(at, dict):
         return None, 0
+    after = bytes.fromhex(at["after"])
     check = 0
     for key, value in rows.execute("SELECT key, value FROM rows WHERE key <= ? ORDER BY key", [after]):
         check = _checksum(check, key, value)
@@ -95,23 +122,20 @@ def _checksum(before: int, key: bytes, value: bytes | None) -> int:
 
 
 class _Spool:
-    """A temporary SQLite table with the first row of each key, or the reason why it is bad.
+    """A temporary SQLite table with the row of each key, or the reason why it is bad.
 
     One thread fills it, and then another reads it.
 
     Attributes:
         heard: When the database last sent something.
-        conflicts: The number of rows that differ from the first row of their key.
-        conflict: An example of a key with such a row.
     """
 
-    def __init__(self, prefix: bytes, serializer: str | None) -> None:
+    def __init__(self, query: Query) -> None:
         self.file = sqlite3.connect("", check_same_thread=False)  # SQLite removes it, also after a kill
         self.file.execute("CREATE TABLE rows (key BLOB UNIQUE, value BLOB, problem TEXT)")
         self.heard = time.monotonic()
         self.is_abandoned = False
-        self.conflicts, self.conflict = 0, b""
-        self._prefix, self._serializer = prefix, serializer
+        self._query, self._prefix, self._serializer = query.text, query.prefix, query.serializer
         self._typed, self._bytes = Codec(None, None), Codec(BYTES, None)
 
     def fill(self, result: drivers.Result) -> None:
@@ -137,7 +161,10 @@ class _Spool:
         if (precedence := self._precedence(value, first)) > 0:
             self.file.execute("REPLACE INTO rows VALUES (?, ?, ?)", (key, value, error))
         elif not precedence and first != value:
-            self.conflicts, self.conflict = self.conflicts + 1, self.conflict or key or b""
+            why = (
+                f"row {(key or b'')[:80]!r}: the query has different rows with this key, and must choose one"
+            )
+            self.file.execute("UPDATE rows SET problem = coalesce(problem, ?) WHERE key = ?", (why, key))
 
     def _precedence(self, _later: bytes | None, _first: bytes | None, /) -> int:
         """Returns above 0 if a later row of a key replaces the first, and below 0 if it is outdated."""
@@ -194,6 +221,7 @@ class _DeviceSpool(_Spool):
     """A temporary table with each device's newest row, or the reason why one of its rows is bad."""
 
     def fill(self, result: drivers.Result) -> None:
+        device_rows.check_are_named(result.names, self._query, result.quoted)
         self._reader = device_rows.Reader(result.names, result.is_padded)
         super().fill(result)
 

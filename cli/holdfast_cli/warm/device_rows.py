@@ -6,7 +6,9 @@ line break, its labels if the query has some.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+import shlex
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from holdfast._shared.documents import columns, rows
@@ -14,12 +16,37 @@ from holdfast._shared.row_errors import RowError
 from holdfast.errors import InvalidError
 from holdfast.v1.devices_pb2 import DevicesUpdateRequest
 
-from holdfast_cli.commands import CommandError, note
+from holdfast_cli.commands import CommandError
 from holdfast_cli.files.devices.entries import shown
 from holdfast_cli.files.rows import Row
 
 VERSION_COLUMN: Final = "row_version"
 _VERSION_BYTES: Final = 8
+_SELECT_ALL: Final = re.compile(r"\s*SELECT\s*\*\s*(?=FROM\b)", re.IGNORECASE)
+_LIKE_SETTINGS: Final = ("label", "tags", "attributes")
+"""Sections of an import that are also ordinary names of settings."""
+
+
+def check_are_named(titles: Sequence[str], query: str, quoted: Callable[[str], str]) -> None:
+    """Raises CommandError if the query has a column that it does not spell out, as with SELECT *."""
+    text = query.replace('""', '"').replace("``", "`")
+    unnamed = [it for it in titles[1:] if not re.search(rf"(?i)(?<!\w){re.escape(it)}(?!\w)", text)]
+    if not unnamed:
+        return
+    secrets = [each for each in unnamed if columns.looks_secret(each)]
+    listed = ", ".join(quoted(each) for each in titles if each not in secrets)
+    if star := _SELECT_ALL.match(query):
+        named = f"SELECT {listed} {query[star.end() :]}"
+    else:
+        named = f"SELECT {listed} FROM ({query.strip().rstrip(';')}) AS given"  # noqa: S608 - only printed
+    advice = f"Check the list, and use --query {shlex.quote(named)}"
+    if secrets:
+        advice = (
+            f"These look like secrets, so add them only if devices need them: {', '.join(secrets)}. {advice}"
+        )
+    raise CommandError(
+        f"devices would get columns that --query does not name, such as {unnamed[0]}. {advice}"
+    )
 
 
 class Reader:
@@ -30,10 +57,10 @@ class Reader:
         others = [(at, title) for at, title in enumerate(titles) if at and title != VERSION_COLUMN]
         every = [columns.column_of(at, title, is_padded=is_padded[at]) for at, title in others]
         for (_, title), column in zip(others, every, strict=True):
-            if column.path == (title,) and columns.field_of(title):
-                note(
-                    f"warning: column {shown(title)} is a setting of that name, not desired/PATH or"
-                    " labels/NAME"
+            if column.path == (title,) and columns.field_of(title) and title.lower() not in _LIKE_SETTINGS:
+                raise CommandError(
+                    f"column {shown(title)} would become a setting of that name: call it desired/PATH if it"
+                    " is a setting, or labels/NAME if it is a label, or leave it out"
                 )
         settings = {each.at: each.path for each in every if each.section == "desired"}
         if VERSION_COLUMN not in titles[1:] or not settings:

@@ -53,12 +53,14 @@ class Result(NamedTuple):
     Attributes:
         is_json: For each column, whether its database type is JSON.
         is_padded: For each column, whether the database fills its text up with spaces, as for char(8).
+        quoted: Spells a column's name for a query of this database.
     """
 
     names: list[str]
     is_json: list[bool]
     is_padded: list[bool]
     rows: Iterator[list[Any]]
+    quoted: Callable[[str], str]
 
 
 def engine_of(url: str) -> Any:
@@ -128,7 +130,7 @@ def execute(engine: Any, query: str, consume: Callable[[Result], None], *, keeps
 
     def run_query(connection: Any) -> None:
         with _started(connection, query) as result:
-            consume(_result(result, connection.dialect.name, keeps_json_text=keeps_json_text))
+            consume(_result(result, connection.dialect, keeps_json_text=keeps_json_text))
 
     async def run_query_async() -> None:
         async with engine.connect() as connection:
@@ -158,9 +160,10 @@ def _started(connection: Any, query: str) -> Any:
     return connection.execution_options(yield_per=FETCH_ROWS).execute(statement)
 
 
-def _result(result: Any, database: str, *, keeps_json_text: bool) -> Result:
+def _result(result: Any, dialect: Any, *, keeps_json_text: bool) -> Result:
     if not result.returns_rows:
         raise CommandError("--query must be a SELECT")
+    database = dialect.name
     types = [column[1] for column in result.cursor.description]
     if database in ("mysql", "mariadb"):
         is_json = [kind == _MYSQL_JSON for kind in types]
@@ -174,7 +177,9 @@ def _result(result: Any, database: str, *, keeps_json_text: bool) -> Result:
         ]
 
     is_padded = [database == "postgresql" and kind == _POSTGRESQL_CHAR for kind in types]
-    return Result(list(result.keys()), is_json, is_padded, map(values, result))
+    return Result(
+        list(result.keys()), is_json, is_padded, map(values, result), dialect.identifier_preparer.quote
+    )
 
 
 def _plain(value: Any) -> Any:

@@ -37,7 +37,7 @@ class Warming:
     page_rows_max = 200
 
     def __init__(self, pipeline: Pipeline, ttl_ms: int, stale_ms: int) -> None:
-        self.counts = {"added": 0, "present": 0, "bad": 0}
+        self.counts = {"added": 0, "present": 0, "changed": 0, "bad": 0}
         self._pipeline, self._ttl_ms, self._stale_ms = pipeline, ttl_ms, stale_ms
         self._noted_at = time.monotonic()
 
@@ -53,8 +53,12 @@ class Warming:
 
     def _show(self) -> None:
         if time.monotonic() >= self._noted_at + NOTE_EVERY_S:
-            self._noted_at, left_s = time.monotonic(), self._pipeline.seconds_left
-            note(self.summary() + (f", about {timedelta(seconds=round(left_s))} left" if left_s else ""))
+            self._noted_at = time.monotonic()
+            note(self._progress())
+
+    def _progress(self) -> str:
+        left_s = self._pipeline.seconds_left
+        return self.summary() + (f", about {timedelta(seconds=round(left_s))} left" if left_s else "")
 
     async def _write(self, client: Client, page: list[Row | BadRow]) -> bool:
         """This is a `WritePage`."""
@@ -72,8 +76,8 @@ class Warming:
             self._ttl_ms and jittered(self._ttl_ms, row.key, JITTER) + self._stale_ms
         )
         try:
-            await caching(client).put(row.key, row.value, ttl_ms=ttl_ms, if_absent=True)
-            self.counts["added"] += 1
+            outcome = await self._put(caching(client), row, ttl_ms)
+            self.counts[outcome] += 1
         except (ConditionFailedError, UnknownOutcomeError) as error:
             if not error.revision:
                 raise
@@ -85,10 +89,16 @@ class Warming:
         except InvalidError as error:
             self._skip(f"{row.key[:80]!r}: {error.message}")
 
+    async def _put(self, client: Client, row: Row, ttl_ms: int) -> str:
+        """Writes a row, and returns the name of the count that it belongs to."""
+        await client.put(row.key, row.value, ttl_ms=ttl_ms, if_absent=True)
+        return "added"
+
     def _skip(self, why: str) -> None:
         self.counts["bad"] += 1
         if self.counts["bad"] <= BAD_SHOWN:
             note(f"skipped {why}")
 
     def summary(self) -> str:
-        return "{added} added, {present} already there, {bad} skipped".format(**self.counts)
+        changed = ", {changed} changed meanwhile" if self.counts["changed"] else ""
+        return f"{{added}} added, {{present}} already there{changed}, {{bad}} skipped".format(**self.counts)

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import itertools
 import json
+import shlex
 import sqlite3
 from contextlib import closing
+from functools import partial
 
 import pytest
-from holdfast._shared.cached_values import ESCAPED, LOADING, stored_key
+from holdfast._shared.cached_values import ESCAPED, LOADING, PLACEHOLDER_MS, UNCLAIMED, stored_key
 from holdfast.errors import Reason
 from holdfast_cli.bulk import pipeline
 from holdfast_cli.bulk.pipeline import Pipeline
 from holdfast_cli.files.redis import keys
-from holdfast_cli.warm import warming
+from holdfast_cli.warm import markers, warming
 from holdfast_cli.warm.device_warming import DeviceWarming
+from holdfast_cli.warm.markers import Markers
 
 from tests.unit.holdfast_cli.console import Console
 
@@ -61,15 +65,77 @@ def interrupt_after_a_page(monkeypatch):
 
 
 @pytest.mark.parametrize("scheme", ["sqlite", "sqlite+aiosqlite"])
-def test_the_first_row_of_a_key_wins_and_others_are_named(console, scheme):
-    """First in the query's order. Equal rows are no conflict."""
-    console.sql("INSERT INTO t VALUES (1, 1), (1, 2), (1, 3), (2, 5), (2, 5)")
+def test_a_key_with_different_rows_is_bad(console, scheme):
+    """Equal rows are no conflict."""
+    console.sql("INSERT INTO t VALUES (1, 1), (1, 2), (1, 1), (2, 5), (2, 5)")
     console.url = f"{scheme}:///{console.path}"
 
-    result = console.warm("SELECT * FROM t ORDER BY value DESC; ")
+    result = console.warm("SELECT * FROM t ORDER BY id; ")
 
-    assert (result.exit_code, console.stored()) == (0, {"1": "3", "2": "5"})
-    assert "2 rows differ from an earlier row of their key, such as b'1'" in result.stderr
+    assert (result.exit_code, console.stored()) == (1, {"2": "5"})
+    assert "row b'1': the query has different rows" in result.stderr
+
+
+def before_first(monkeypatch, owner, method: str, act) -> None:
+    """Awaits `act` before the first call of a method."""
+    original = getattr(owner, method)
+
+    async def observed(*arguments):
+        monkeypatch.setattr(owner, method, original)
+        await act()
+        return await original(*arguments)
+
+    monkeypatch.setattr(owner, method, observed)
+
+
+@pytest.mark.parametrize(
+    ("owner", "method", "stored"),
+    [(Markers, "place", {"1": "7", "2": "2"}), (warming.Warming, "_write", {"2": "2"})],
+    ids=["before its marker", "after its row is read"],
+)
+def test_an_invalidation_wins(console, monkeypatch, owner, method, stored):
+    async def change():
+        console.sql("UPDATE t SET value = 7 WHERE id = 1")
+        await console.fake.delete("1")
+
+    console.sql("INSERT INTO t VALUES (1, 1), (2, 2)")
+    before_first(monkeypatch, owner, method, change)
+
+    result = console.warm()
+
+    assert (result.exit_code, console.stored()) == (0, stored)
+    assert json.loads(result.stdout)["changed"] == 2 - len(stored)
+
+
+@pytest.mark.parametrize(
+    ("statement", "stored"), [("UPDATE t SET id = 3 WHERE id = 1", {"2": "2"}), ("DROP TABLE t", {})]
+)
+def test_a_row_without_a_marker_is_not_stored_and_no_marker_stays(console, monkeypatch, statement, stored):
+    async def change():
+        console.sql(statement)
+
+    console.sql("INSERT INTO t VALUES (1, 1), (2, 2)")
+    before_first(monkeypatch, Markers, "place", change)
+
+    console.warm()
+
+    assert console.stored() == stored
+
+
+def test_the_marker_of_a_killed_run_is_no_value(console):
+    console.sql("INSERT INTO t VALUES (1, 1)")
+    console.run("put", "1", "--file", "-", "--ttl", "1h", stdin=UNCLAIMED)
+    assert console.run("get", "1", "--raw").stdout_bytes == UNCLAIMED
+
+    assert (console.warm().exit_code, console.stored()) == (0, {"1": "1"})
+
+
+def test_a_run_that_outlasts_its_markers_fails(console, monkeypatch):
+    """Otherwise its keys would count as invalidated."""
+    console.sql("INSERT INTO t VALUES (1, 1)")
+    monkeypatch.setattr(markers, "elapsed_ms", partial(next, itertools.count(0, 2 * PLACEHOLDER_MS)))
+
+    assert "markers expired" in console.warm().stderr
 
 
 def test_bad_rows_do_not_stop_the_others(console):
@@ -80,7 +146,10 @@ def test_bad_rows_do_not_stop_the_others(console):
 
     result = console.warm()
 
-    assert (result.exit_code, json.loads(result.stdout)) == (1, {"added": 2, "present": 0, "bad": 6})
+    assert (result.exit_code, json.loads(result.stdout)) == (
+        1,
+        {"added": 2, "present": 0, "changed": 0, "bad": 6},
+    )
     assert console.stored() == {"1": "1", "5": "5"}
 
 
@@ -96,7 +165,7 @@ def test_it_fails_if_nothing_is_stored(console):
     """Without rows, and in a full namespace. Keys that are there already are a success."""
     empty = console.warm()
     console.sql("INSERT INTO t VALUES (1, 1)")
-    console.fake.fail_next("put", Reason.OUT_OF_SPACE)
+    console.fake.fail_next("compare_and_set", Reason.OUT_OF_SPACE)
 
     assert (empty.exit_code, json.loads(empty.stdout)["added"]) == (1, 0)
     assert "nothing was stored" in empty.stderr
@@ -145,7 +214,7 @@ def test_it_starts_over_if_the_rows_before_its_position_have_changed(console, mo
     assert console.warm(*words).exit_code == 4
     console.sql("INSERT INTO t VALUES (0, 0)")
 
-    assert json.loads(console.warm(*words).stdout) == {"added": 101, "present": 200, "bad": 0}
+    assert json.loads(console.warm(*words).stdout) == {"added": 101, "present": 200, "changed": 0, "bad": 0}
 
 
 def test_it_continues_although_rows_come_in_another_order(console, monkeypatch):
@@ -157,7 +226,7 @@ def test_it_continues_although_rows_come_in_another_order(console, monkeypatch):
     interrupt_after_a_page(monkeypatch)
 
     assert console.warm(*words).exit_code == 4
-    assert json.loads(console.warm(*words).stdout) == {"added": 100, "present": 0, "bad": 0}
+    assert json.loads(console.warm(*words).stdout) == {"added": 100, "present": 0, "changed": 0, "bad": 0}
     assert (len(console.stored()), console.state.exists()) == (300, False)
 
 
@@ -189,7 +258,7 @@ def test_keys_that_expire_during_an_interruption_do_not_shift_the_position(conso
     console.run(*words)
     monkeypatch.setattr(keys, "now_ms", lambda: 6000)
 
-    assert console.json(*words) == {"added": 100, "present": 0, "bad": 0}
+    assert console.json(*words) == {"added": 100, "present": 0, "changed": 0, "bad": 0}
 
 
 def warm_devices(console: Warm, columns: str, rows: str, *words: str):
@@ -205,7 +274,10 @@ def test_a_device_gets_its_newest_row(console):
 
     result = warm_devices(console, "a, row_version, b", rows)
 
-    assert (result.exit_code, json.loads(result.stdout)) == (1, {"added": 1, "present": 0, "bad": 1})
+    assert (result.exit_code, json.loads(result.stdout)) == (
+        1,
+        {"added": 1, "present": 0, "changed": 0, "bad": 1},
+    )
     assert "b'new' has a newer row_version than 8" in result.stderr
     assert [console.json("device", "show", name)["desired"] for name in ("old", "new")] == [
         {"a": 4},
@@ -245,19 +317,36 @@ def test_a_row_that_has_changed_since_the_query_is_no_failure_and_is_not_rewound
 
 
 def test_columns_name_the_same_fields_as_in_an_import(console):
-    """Other titles stay the names of settings, although an import reads them as sections."""
     titles = ["desired/net/mtu", "Labels/site", "labels/a/b", "desired/a~1b:text", "desired/n:number"]
     console.run("device", "import", "-", stdin=f"device,{','.join(titles)}\nfile,1400,oslo,7,5,2.5\n")
-    columns = ", ".join(f'"{title}"' for title in [*titles, "reported/fw", "labels"])
+    columns = ", ".join(f'"{title}"' for title in [*titles, "tags"])
 
-    result = warm_devices(
-        console, f"row_version, {columns}", "('row', 1, 1400, 'oslo', 7, 5, '2.5', 'x', 'y')"
-    )
-    assert result.stderr.count("is a setting of that name") == 2
+    warm_devices(console, f"row_version, {columns}", "('row', 1, 1400, 'oslo', 7, 5, '2.5', 'x')")
 
     imported, warmed = (console.json("device", "show", name) for name in ("file", "row"))
-    assert warmed["desired"] == imported["desired"] | {"reported/fw": "x", "labels": "y"}
+    assert warmed["desired"] == imported["desired"] | {"tags": "x"}
     assert warmed["labels"] == imported["labels"] == {"site": "oslo", "a/b": "7"}
+
+
+@pytest.mark.parametrize("title", ["labels", "reported", "reported/fw", "desired.level", "tags/site"])
+def test_a_column_that_looks_like_another_field_does_not_become_a_setting(console, title):
+    result = warm_devices(console, f'row_version, "{title}"', "('lamp', 1, 'x')")
+
+    assert (result.exit_code, console.stored()) == (1, {})
+    assert "call it desired/PATH" in result.stderr
+
+
+@pytest.mark.parametrize("query", ["select * from lamps;", "SELECT l.* FROM lamps l WHERE level > 0"])
+def test_devices_get_only_columns_that_the_query_names_and_the_refusal_has_such_a_query(console, query):
+    console.sql('CREATE TABLE lamps (id, row_version, level, "order", password_hash)')
+    console.sql("INSERT INTO lamps VALUES ('lamp', 1, 2, 3, 'x')")
+    words = "warm", "--devices", "--database", console.url
+
+    refusal = console.run(*words, "--query", query)
+    assert (refusal.exit_code, console.stored()) == (1, {})
+
+    console.run(*words, *shlex.split(refusal.stderr.rpartition(", and use ")[2]))
+    assert console.json("device", "show", "lamp")["desired"] == {"level": 2, "order": 3}
 
 
 def test_a_row_without_settings_is_deleted_unless_it_has_a_label(console):
@@ -276,7 +365,10 @@ def test_bad_rows_of_devices_do_not_stop_the_others(console):
 
     result = warm_devices(console, "row_version, desired", bad + """, (1, 1, '{"a": 1}')""")
 
-    assert (result.exit_code, json.loads(result.stdout)) == (1, {"added": 1, "present": 0, "bad": 6})
+    assert (result.exit_code, json.loads(result.stdout)) == (
+        1,
+        {"added": 1, "present": 0, "changed": 0, "bad": 6},
+    )
     assert console.json("device", "show", "1")["desired"] == {"a": 1}
 
 
@@ -301,9 +393,8 @@ def test_settings_from_sqlite_have_the_declared_types_of_their_columns(console, 
             """INSERT INTO lamps VALUES ('a', 1, 1, '{"ssid": "x"}', '2026'), ('b', 1, 7, '1', NULL)"""
         )
 
-    result = console.run(
-        "warm", "--devices", "--database", f"sqlite:///{file}", "--query", "SELECT * FROM lamps"
-    )
+    query = "SELECT id, row_version, lit, wifi, since FROM lamps"
+    result = console.run("warm", "--devices", "--database", f"sqlite:///{file}", "--query", query)
 
     assert (
         json.dumps(console.json("device", "show", "a")["desired"])
