@@ -529,6 +529,21 @@ def test_a_refused_row_is_listed_holds_up_no_other_and_keeps_the_job_from_being_
     assert table.status()["current_ms"] > current_ms
 
 
+def test_a_long_number_reaches_a_device_with_all_its_digits_or_not_at_all(table):
+    long = "12345678901234567.89"
+    table.sql(
+        "CREATE TABLE T (id text PRIMARY KEY, n numeric, list numeric[])",
+        f"INSERT INTO T VALUES ('plain', {long}, NULL), ('nested', NULL, ARRAY[{long}])",
+    )
+    table.create("--devices --column n,list --install", status=1)
+    eventually(lambda: "desired/n:text" in table.status()["refused_rows"].get("plain", ""), "the advice")
+    assert table.stored() == {}
+
+    table.create("--replace --column n=desired/n:text")
+
+    assert table.settings() == {"plain": {"n": long}}
+
+
 @sqlite
 def test_a_key_that_is_not_utf8_is_refused_and_one_with_a_nul_is_followed(table):
     odd = "(CAST(x'ff' AS text), 1, NULL), (CAST(x'610062' AS text), 1, NULL)"

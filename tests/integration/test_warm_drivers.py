@@ -151,3 +151,24 @@ def test_a_device_s_name_and_labels_lose_their_padding(server, driver):
 
     found = console.json("device", "show", "lamp")
     assert (found["row_version"], found["desired"], found["labels"]) == (12, {"dim": 1.5}, {"site": "oslo"})
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_a_long_number_reaches_a_device_with_all_its_digits_or_not_at_all(server, driver):
+    console, long = Console(), "12345678901234567.89"
+
+    def warm_device(columns):
+        query = f"SELECT 'lamp', 1 AS row_version, {columns}"
+        return console.run("warm", "--devices", "--database", url_of(server, driver), "--query", query)
+
+    for column in (
+        f"{long} AS n",
+        f"ARRAY[{long}] AS n",
+        f"'[{long}]'::jsonb AS n",
+        f"""'{{"n": {long}}}'::text AS desired""",
+    ):
+        assert "would be rounded" in warm_device(column).stderr, column
+    warm_device(f'{long} AS "desired/n:text", {long} AS "labels/n"')
+
+    found = console.json("device", "show", "lamp")
+    assert found["desired"] == found["labels"] == {"n": long}

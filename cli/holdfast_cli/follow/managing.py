@@ -31,7 +31,7 @@ from holdfast_cli.tools.dev import worker as dev_worker
 async def create(options: Options, asked: CreateOptions) -> None:
     entries.check(job := Job(namespace=asked.namespace, name=asked.name, kind=KIND))
     replaced = await _existing(options, job) if asked.replace else None
-    settings = settings_of(asked, replaced and setup.settings_of(replaced))
+    settings = settings_of(asked, setup.settings_of(replaced) if replaced else None)
     destination = replaced.destination if replaced else DEFAULT_DESTINATION
     if asked.destination is not None:
         destination = tracking.destination_name(options, asked.destination, "database")

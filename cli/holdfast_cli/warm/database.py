@@ -81,7 +81,7 @@ async def pages(query: Query, size: int, at: Any, mark: Mark | None) -> Pages:
 
 async def _spooled(query: Query) -> sqlite3.Connection:
     """Runs the query, and returns the file of a `_Spool` with its rows."""
-    engine = drivers.engine_of(query.url)
+    engine = drivers.engine_of(query.url, keeps_digits=query.is_for_devices)
     if query.is_for_devices:
         drivers.use_declared_types(engine)
     spool = (_DeviceSpool if query.is_for_devices else _Spool)(query)

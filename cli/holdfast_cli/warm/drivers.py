@@ -15,6 +15,8 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
+from holdfast._shared.documents.columns import json_of
+
 from holdfast_cli.commands import CommandError
 
 FETCH_ROWS: Final = 200
@@ -63,8 +65,11 @@ class Result(NamedTuple):
     quoted: Callable[[str], str]
 
 
-def engine_of(url: str) -> Any:
-    """Creates a SQLAlchemy engine for the URL without connecting, or raises CommandError."""
+def engine_of(url: str, *, keeps_digits: bool = False) -> Any:
+    """Creates a SQLAlchemy engine for the URL without connecting, or raises CommandError.
+
+    With `keeps_digits`, long numbers in PostgreSQL's JSON become decimals. MySQL's JSON stores doubles.
+    """
     scheme, _, rest = url.partition("://")
     scheme = {"postgres": "postgresql", "sqlite+aiosqlite": "sqlite"}.get(scheme, scheme)
     if drivers := _DRIVERS.get(scheme):
@@ -78,11 +83,14 @@ def engine_of(url: str) -> Any:
         import sqlalchemy as sql  # an optional dependency
 
         address = sql.make_url(f"{scheme}://{rest}" if "://" in url else url)
+        options: dict[str, Any] = {"poolclass": sql.NullPool}
+        if keeps_digits and address.get_backend_name() == "postgresql":
+            options["json_deserializer"] = json_of
         if not address.get_dialect().is_async:
-            return sql.create_engine(address, poolclass=sql.NullPool)
+            return sql.create_engine(address, **options)
         from sqlalchemy.ext.asyncio import create_async_engine
 
-        return create_async_engine(address, poolclass=sql.NullPool)
+        return create_async_engine(address, **options)
     except ImportError as error:
         needs = "the extra `sql` of holdfast-cache, and the driver of the database, such as psycopg"
         raise CommandError(f"--database needs {needs}: {error}") from None
@@ -102,7 +110,7 @@ def use_declared_types(engine: Any) -> None:
     sqlite3.converters.clear()  # the date converters fail on most formats
     for name in ("BOOL", "BOOLEAN"):
         sqlite3.register_converter(name, _guarded(_boolean, ValueError))
-    sqlite3.register_converter("JSON", _guarded(json.loads, ValueError))
+    sqlite3.register_converter("JSON", _guarded(json_of, ValueError))
 
     def detect_types(_dialect: Any, _record: Any, _arguments: Any, options: dict[str, Any]) -> None:
         options["detect_types"] = sqlite3.PARSE_DECLTYPES

@@ -3,12 +3,12 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 import sqlalchemy as sql
+from holdfast._shared.documents.columns import json_of
 from holdfast._shared.documents.patches import BYTES_MAX
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.jobs.tables import Settings
@@ -268,4 +268,4 @@ def _column_of(
 def _parsed(text: str) -> Any:
     if len(text) == CELL_CHARS_MAX:
         raise ValueError(f"it has far more than {BYTES_MAX} bytes")
-    return json.loads(text)
+    return json_of(text)

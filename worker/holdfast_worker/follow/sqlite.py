@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import sqlalchemy as sql
+from holdfast._shared.documents.columns import json_of
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.jobs.tables import Settings
 from holdfast._shared.text import text_of
@@ -152,7 +153,7 @@ def _boolean(stored: object) -> bool:
 
 
 def _parsed(stored: object) -> object:
-    return json.loads(stored) if isinstance(stored, str | bytes) else stored
+    return json_of(stored) if isinstance(stored, str | bytes) else stored
 
 
 _DECODERS: Final = {"BOOL": _boolean, "BOOLEAN": _boolean, "JSON": _parsed}

@@ -60,7 +60,7 @@ def _others(settings: Settings, layout: Layout, count: int) -> Columns:
     """Returns the unnamed ones among the first columns, with the fields that release 0.7.0 gave them."""
     used = [layout.key, *Mapping(layout, settings).columns]
     names = [each.name for each in layout.columns[:count] if each not in used]
-    others = [(name, name) for name in ("desired", "labels") if name in names]
+    others: list[tuple[str, str]] = [(name, name) for name in ("desired", "labels") if name in names]
     if "desired" not in names:
         others += [(it, "desired" + patches.pointer([it])) for it in names if it not in _NEVER_SETTINGS]
     return tuple(others)

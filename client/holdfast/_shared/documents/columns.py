@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Sequence
 from decimal import Decimal, InvalidOperation
@@ -89,6 +90,11 @@ def looks_secret(name: str) -> bool:
     return _SECRET.search("_".join(words).lower()) is not None
 
 
+def json_of(text: str | bytes) -> Any:
+    """Parses a JSON cell. A number that a double would round becomes a Decimal, which no document takes."""
+    return json.loads(text, parse_float=lambda it: Decimal(it) if patches.loses_digits(it) else float(it))
+
+
 def column_of(at: int, title: str, *, is_padded: bool) -> Column:
     """Any title but desired, desired/PATH and labels/NAME is the name of a setting, even reported/mode."""
     name, kind = split_kind(title) or (title, "auto")
@@ -119,11 +125,32 @@ class RowReader:
             raise RowError(error.message) from None
 
 
+def _digits_of(column: Column, number: Decimal) -> str:
+    """Returns a number that a double would round as text, or raises RowError unless its field takes text."""
+    if column.section != "labels" and column.kind != "text":
+        field = patches.where(("desired", *column.path))
+        raise RowError(
+            f"{field}: {number!s:.60} would be rounded: round it in the database, or call its field"
+            f" {field}:text to keep all digits"
+        )
+    return f"{number:f}"
+
+
+def _section_of(cell: Any, section: str) -> patches.Json:
+    if not isinstance(cell, str):
+        return patches.checked(cell, section)
+    values = patches.parsed(cell, section)
+    patches.check_digits(cell, section)
+    return values
+
+
 def _value_of(column: Column, cell: Any) -> Any:
     if cell is None:
         return None
     if not column.path:
-        return (patches.parsed if isinstance(cell, str) else patches.checked)(cell, column.section)
+        return _section_of(cell, column.section)
+    if isinstance(cell, Decimal) and cell.is_finite() and not patches.is_exact(cell):
+        cell = _digits_of(column, cell)
     if isinstance(cell, str) and column.section == "labels":
         return cell.rstrip(" ") if column.is_padded else cell
     if isinstance(cell, str) and column.kind == "number":
