@@ -16,7 +16,7 @@ from holdfast_node.access.identity import Certificate, Holder
 from holdfast_node.requests.caller import Caller, Credentials
 
 from tests.certificates import CLIENT, Certificates, issue
-from tests.unit.holdfast_node.access.test_authorizer_devices import Cluster
+from tests.unit.holdfast_node.access.table_cluster import Cluster
 
 DAY_S = 86_400
 
