@@ -213,7 +213,7 @@ def test_a_full_cache_raises_no_alert_but_a_full_store_does(site):
         command(site.blue, f"namespace create {name} --budget 1MiB {option}")
         with site.client(name) as client, suppress(HoldfastError):
             for number in range(25):
-                client.put(str(number), bytes(50_000))
+                client.put(str(number), bytes(50_000), ttl_ms=3_600_000)
     command(site.blue, f"backup create {site.home / 'backups'}")
     (store,) = command(site.blue, "shard list -n store")
     # These depend on the machine, or wait for hours for what has not happened yet.

@@ -239,7 +239,9 @@ def test_three_full_disks_are_freed_by_deleting_keys(three_disks: ProcessCluster
 
 def test_a_cache_evicts_to_fit_its_disks(three_disks: ProcessCluster) -> None:
     """It takes more than they could hold, and refuses nothing."""
-    assert Holdfast(three_disks.endpoints)("namespace", "create", "cache").status == 0
+    assert (
+        Holdfast(three_disks.endpoints)("namespace", "create", "cache", "--eviction", "adaptive").status == 0
+    )
     with holdfast.connect_blocking(three_disks.endpoints, namespace="cache", timeout_s=60) as client:
         assert {refusal_of_put(client, key) for key in range(WRITES_MAX)} == {None}
     verified(three_disks)

@@ -18,7 +18,7 @@ from tests.integration.process_cluster import ProcessCluster, eventually, runnin
 pytestmark = pytest.mark.slow
 
 VALUE = bytes(1 << 20)
-CACHE = '[[namespaces]]\nname = "cache"\n'
+CACHE = '[[namespaces]]\nname = "cache"\neviction = "clock"\n'
 
 
 def test_a_small_follower_bounds_its_shards(tmp_path: Path) -> None:
@@ -62,7 +62,9 @@ def test_a_namespace_with_many_shards_takes_only_its_share_of_a_follower(tmp_pat
     cluster = ProcessCluster(tmp_path)
     for number, node in cluster.nodes.items():
         setting = 'memory_limit_bytes = "256MiB"\n' if number == 3 else ""
-        node.config.write_text(f"{setting}{node.config.read_text()}{CACHE}splits = {list('1234567')}\n")
+        node.config.write_text(
+            f"{setting}{node.config.read_text()}eviction = 'clock'\n{CACHE}splits = {list('1234567')}\n"
+        )
     keys, command = [f"0/{number}" for number in range(60)], Holdfast(cluster.endpoints)
 
     async def fill(quiet: holdfast.Client) -> None:
@@ -114,7 +116,7 @@ def test_a_cache_that_does_not_fit_evicts_and_lets_the_rest_be_restored(tmp_path
     backups, sizes = str(tmp_path / "backups"), {"cache": 30, "settings": 74}
     with running(tmp_path / "large", nodes=1) as cluster:
         command = Holdfast(cluster.endpoints)
-        command.json("namespace", "create", "cache", "--replicas", "1")
+        command.json("namespace", "create", "cache", "--eviction", "adaptive", "--replicas", "1")
         command.json("namespace", "create", "settings", "--noevict", "--replicas", "1")
         for name, count in sizes.items():
             with holdfast.connect_blocking(cluster.endpoints, namespace=name, timeout_s=60) as client:

@@ -31,8 +31,8 @@ def cluster(tmp_path_factory):
         yield cluster
 
 
-def create(cluster, name):
-    Holdfast(cluster.endpoints).json("namespace", "create", name, "--budget", str(BUDGET))
+def create(cluster, name, *options):
+    Holdfast(cluster.endpoints).json("namespace", "create", name, "--budget", str(BUDGET), *options)
 
     def is_known():
         return all(f'namespace="{name}"' in node.ask("/metrics")[1] for node in cluster.nodes.values())
@@ -65,7 +65,7 @@ def use_unary_calls(node, number):
 
 def test_each_event_is_counted_once(cluster):
     """Forwarded or not, in columns or alone. A new leader and a split change nothing."""
-    create(cluster, "shop")
+    create(cluster, "shop", "--eviction", "adaptive")
     with ExitStack() as stack:
         for number, process in cluster.nodes.items():
             use_unary_calls(stack.enter_context(Node(process.address)), number)
@@ -114,14 +114,12 @@ def test_advice_agrees_with_replays(cluster):
                 key: PAGE for key, result in zip(keys, found.results, strict=True) if not result.revision
             }
             misses += len(missing)
-            client.put_many(missing)
+            client.put_many(missing, ttl_ms=3_600_000)
 
     advice = Holdfast(cluster.endpoints).json("namespace", "advise", "pages")
 
     for prediction in advice["predictions"]:
-        cache = SampledCache(
-            prediction["size"] // 8192 * KEY_BYTES, advice["eviction"].replace("clock", "lru")
-        )
+        cache = SampledCache(prediction["size"] // 8192 * KEY_BYTES, "adaptive")
         for keys in trace:
             cache.put(cache.get(keys))
         assert prediction["hit_ratio"] == pytest.approx(cache.hits / cache.reads, abs=0.03)

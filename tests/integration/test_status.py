@@ -203,7 +203,7 @@ def test_figures_agree_with_a_counted_load(cluster):
     cluster.run("namespace create cache --budget 1MiB")
     with cluster.connect(cluster.token, namespace="cache") as client:
         status_when(cluster, lambda status: len(status.namespaces) == 2 and not status.findings)
-        client.put_many({f"{n:010}": bytes(8000) for n in range(200)})
+        client.put_many({f"{n:010}": bytes(8000) for n in range(200)}, ttl_ms=3_600_000)
         kept = sum(map(bool, client.get_many([f"{n:010}" for n in range(400)])))
     status = status_when(cluster, lambda status: space(status, "cache").rates.reads_per_s)
 

@@ -12,7 +12,6 @@ from tests.release.comparing import differences
 
 ADDED: Final[dict[str, int]] = {
     "enums holdfast_node.v1.Eviction EVICTION_EXPIRING": 9,
-    "messages holdfast_node.v1.ReplicaReport kept_bytes": 9,
     "messages holdfast_node.v1.SliceReport kept": 9,
 }
 """What was added since the latest release -> the level from which nodes store or send it.
@@ -22,6 +21,7 @@ Empty this when a release is recorded.
 """
 
 WITHOUT_LEVEL: Final = {
+    "holdfast_node.v1.ReplicaReport.permanent_bytes",  # a placement leader of 0.7.0 ignores it
     "holdfast.v1.DeviceRecord.former_homes",  # 0.7.0 keeps it unread
     "holdfast_node.v1.RecoverySurvey.program_level",  # a coordinator of 0.7.0 ignores it
     # The node that a client calls converts or obeys these, and never stores them. They are part of the

@@ -111,8 +111,11 @@ def test_finalizing_needs_all_nodes_and_shuts_the_release_out(
     for node in (one, last):
         restart(cluster, node, today)
 
+    assert command(cluster, "namespace show default")["eviction"] == "clock"
+    assert "feature level" in command(cluster, "namespace set default --eviction expiring", 3)["error"]
     finalize(cluster)
     assert not command(cluster, "cluster upgrade --finalize")["changed"]
+    assert command(cluster, "namespace show default")["eviction"] == "expiring"
 
     last.stop()
     cluster.environment = release

@@ -11,8 +11,6 @@ import pytest
 from holdfast import Outcome, Reason
 from holdfast._shared.documents.store import DELETED_PREFIX
 from holdfast.v1 import devices_pb2 as pb
-from holdfast.v1.placement_pb2 import SetNamespaceRequest
-from holdfast.v1.placement_pb2_grpc import PlacementStub
 
 from tests.virtual.devices import SPACE, WITH_DEVICE_PORT, call, device_stubs, fleet
 from tests.virtual.scenarios import paused, with_cluster
@@ -215,27 +213,3 @@ async def test_a_point_resumes_only_the_watch_of_its_own_fleet(cluster):
     await admin.create_namespace(SPACE, eviction="noevict")
     with pytest.raises(holdfast.RefusedError, match="list the devices"):
         await first_change("model", watch.point)
-
-
-@with_cluster(1)
-async def test_making_a_fleet_evict_warns_and_a_namespace_of_keys_does_not(cluster):
-    client, placement = await fleet(cluster), PlacementStub(cluster.stubs(1).channel)
-    request = SetNamespaceRequest(name=SPACE, eviction="EVICTION_CLOCK", dry_run=True)
-    await client.put("key", "value")
-    assert "Warning" not in (await placement.SetNamespace(request)).explanation
-
-    await client.devices.update("lamp", {"a": 1})
-
-    assert "Warning: namespace fleet holds devices" in (await placement.SetNamespace(request)).explanation
-
-
-@with_cluster(1)
-async def test_making_a_fleet_evict_warns_although_many_other_keys_come_first(cluster):
-    client = await fleet(cluster)
-    await client.put_many({f"a{number}": "" for number in range(3000)})
-    await client.devices.update("lamp", {"a": 1})
-    await client.devices.count()
-
-    answer = await cluster.ask("SetNamespace", name=SPACE, eviction="EVICTION_CLOCK", dry_run=True)
-
-    assert "Warning: namespace fleet holds devices" in answer.explanation

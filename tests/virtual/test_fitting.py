@@ -46,6 +46,7 @@ async def test_compression_stays_on_if_the_values_fit_only_compressed_however_th
 
     assert "node 1 would need" in await refusal(cluster, "SetNamespace", name="fleet", uncompressed=True)
 
+    await refusal(cluster, "SetNamespace", name="fleet", eviction="EVICTION_EXPIRING", uncompressed=True)
     await cluster.ask("SetNamespace", name="fleet", eviction=EVICT, uncompressed=True)
     await refusal(cluster, "SetNamespace", name="fleet", eviction=NOEVICT)
 

@@ -304,7 +304,7 @@ async def test_gets_give_the_written_values_alone_and_in_batches(cluster, contex
 
     await cluster.create("full", budget_bytes=1 << 20)
     client = await cluster.client("full")
-    await client.put_many({f"filler/{n}": bytes(20_000) for n in range(60)})
+    await client.put_many({f"filler/{n}": bytes(20_000) for n in range(60)}, ttl_ms=3_600_000)
     await comparison.fill("full")
     await comparison.check("full")
     assert any(each.traffic.namespaces.of("full").evictions for each in contexts)

@@ -285,8 +285,7 @@ class PlacementAgent:
     def _load_of(self, shard: Shard) -> dict[str, Any]:
         load = self._stats.shard_load(shard) | {"confirmed_epoch": shard.confirmed_epoch}
         load["memory_bytes"] = shard.state.sizes.memory_bytes  # compression changes it without an entry
-        if shard.state.policy.eviction.evicts:
-            load["kept_bytes"] = shard.state.kept().bytes
+        load["permanent_bytes"] = shard.state.byte_count - shard.state.pages.expiring_bytes
         return load | {"queues": shard.queue_stats()} if shard.state.queues else load
 
     def _copies(self) -> Iterable[CopyReport]:

@@ -466,7 +466,7 @@ class PlacementController:
                         (r.middle_by_load and units.align(r.middle_by_load, keys)) or b"",
                         (r.hot_key and units.key_at(r.hot_key)) or None, r.has_quorum, r.queues,
                         r.memory_bytes,
-                        r.kept_bytes,
+                        r.permanent_bytes,
                     )  # fmt: skip
         for group, shard in state.shards.items():
             for node in shard.replicas:

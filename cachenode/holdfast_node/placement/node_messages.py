@@ -60,7 +60,7 @@ class ReplicaReport(NamedTuple):
     queues: tuple[QueueStats, ...] = ()
     confirmed_epoch: int = 0
     memory_bytes: int = 0
-    kept_bytes: int = 0
+    permanent_bytes: int = 0
 
 
 class SliceReport(NamedTuple):

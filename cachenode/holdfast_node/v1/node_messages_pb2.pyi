@@ -542,7 +542,7 @@ class ReplicaReport(_message.Message):
     QUEUES_FIELD_NUMBER: _builtins.int
     CONFIRMED_EPOCH_FIELD_NUMBER: _builtins.int
     MEMORY_BYTES_FIELD_NUMBER: _builtins.int
-    KEPT_BYTES_FIELD_NUMBER: _builtins.int
+    PERMANENT_BYTES_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     leads: _builtins.bool
     """It leads its group and has applied every entry of earlier terms."""
@@ -573,8 +573,8 @@ class ReplicaReport(_message.Message):
     """The epoch of the latest PolicyOrder that its applied state fulfils. 0: none."""
     memory_bytes: _builtins.int
     """The memory that its keys and queues take."""
-    kept_bytes: _builtins.int
-    """Level 9. The part of `bytes` that cannot be evicted, in a namespace that evicts only keys with a TTL."""
+    permanent_bytes: _builtins.int
+    """The part of the shard's size that the keys without a TTL take. A placement leader of 0.7.0 ignores it."""
     @_builtins.property
     def queues(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.QueueFigures]:
         """One for each consumer."""
@@ -602,11 +602,11 @@ class ReplicaReport(_message.Message):
         queues: _abc.Iterable[_types_pb2.QueueFigures] | None = ...,
         confirmed_epoch: _builtins.int = ...,
         memory_bytes: _builtins.int = ...,
-        kept_bytes: _builtins.int = ...,
+        permanent_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "confirmed_epoch", b"confirmed_epoch", "group", b"group", "has_own_snapshot", b"has_own_snapshot", "has_quorum", b"has_quorum", "hot_key", b"hot_key", "kept_bytes", b"kept_bytes", "keys", b"keys", "leads", b"leads", "level", b"level", "max_aborted_plan", b"max_aborted_plan", "memory_bytes", b"memory_bytes", "middle", b"middle", "middle_by_load", b"middle_by_load", "operations_per_s", b"operations_per_s", "queues", b"queues", "seal_index", b"seal_index", "seal_term", b"seal_term", "sealed", b"sealed", "size_bytes", b"size_bytes", "staleness_ms", b"staleness_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "confirmed_epoch", b"confirmed_epoch", "group", b"group", "has_own_snapshot", b"has_own_snapshot", "has_quorum", b"has_quorum", "hot_key", b"hot_key", "keys", b"keys", "leads", b"leads", "level", b"level", "max_aborted_plan", b"max_aborted_plan", "memory_bytes", b"memory_bytes", "middle", b"middle", "middle_by_load", b"middle_by_load", "operations_per_s", b"operations_per_s", "permanent_bytes", b"permanent_bytes", "queues", b"queues", "seal_index", b"seal_index", "seal_term", b"seal_term", "sealed", b"sealed", "size_bytes", b"size_bytes", "staleness_ms", b"staleness_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -113,7 +113,7 @@ class _Outlook:
         load, eviction = shard.load, self._cluster.content.space_of(shard.stored).eviction
         if load is None or not eviction.evicts:
             return self._memory_bytes(shard)
-        kept_share = load.kept_bytes / max(1, load.bytes) if eviction.keeps else 0
+        kept_share = load.permanent_bytes / max(1, load.bytes) if eviction.keeps else 0
         queues_bytes = min(shard.memory_bytes, sum(queue.bytes for queue in load.queues))
         return max(queues_bytes, round(kept_share * self._memory_bytes(shard)))
 

@@ -72,7 +72,7 @@ class ShardLoad(NamedTuple):
         has_quorum: Whether a majority has confirmed the leader.
         queues: The stats of each consumer's queue.
         memory_bytes: The memory that a node needs for the keys and queues, or 0 if unknown.
-        kept_bytes: The part of `bytes` that cannot be evicted, if the namespace evicts.
+        permanent_bytes: The part of `bytes` that the keys without a TTL take.
     """
 
     leader: int = 0
@@ -85,7 +85,7 @@ class ShardLoad(NamedTuple):
     has_quorum: bool = True
     queues: tuple[QueueStats, ...] = ()
     memory_bytes: int = 0
-    kept_bytes: int = 0
+    permanent_bytes: int = 0
 
     @property
     def bytes_with_queues(self) -> int:

@@ -554,7 +554,8 @@ def _sizes_age_s(leading: Leading, request: Any) -> float:
 
 def _may_need_memory(request: pb.SetNamespaceRequest) -> bool:
     """Returns whether the setting can fill the nodes. More replicas cannot: they wait for room."""
-    return request.uncompressed or request.eviction == pb.Namespace.EVICTION_NOEVICT
+    keeps_keys = request.eviction in (pb.Namespace.EVICTION_NOEVICT, pb.Namespace.EVICTION_EXPIRING)
+    return request.uncompressed or keeps_keys or request.eviction_policy == "default"
 
 
 def node_message(leading: Leading, number: int) -> pb.Node:

@@ -92,7 +92,14 @@ def test_deleting_a_namespace_frees_three_full_disks() -> None:
 
 def test_a_cache_evicts_for_its_disks() -> None:
     """It takes twice as many values as fit."""
-    assert not SmallDisks().is_refused_within(200)
+    assert not SmallDisks(eviction="clock").is_refused_within(200)
+
+
+def test_keys_without_a_ttl_stop_at_the_size_of_the_disks() -> None:
+    cluster = SmallDisks()
+
+    assert cluster.is_refused_within(200)
+    assert cluster.led().shard(SOURCE).state.removals() == (0, 0)
 
 
 def test_a_shard_goes_on_without_a_full_node_while_the_others_are_a_majority() -> None:

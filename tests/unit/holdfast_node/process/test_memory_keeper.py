@@ -109,7 +109,7 @@ def test_a_full_node_collects_garbage_again_within_a_minute_of_a_freeze(
 @pytest.mark.slow
 def test_a_queue_stops_growing_on_a_full_node() -> None:
     """Its namespace evicts, and its own bound is far away."""
-    cluster = KeptCores(placement=True)
+    cluster = KeptCores(placement=True, eviction="clock")
     cluster.ask(SetNamespace("default", set_consumer=Consumer(0, "db", stores=True, copies=False)))
     cluster.until(lambda: bool(cluster.led().shard(SOURCE).state.queues))
     cluster.limit(SMALL, 3)
