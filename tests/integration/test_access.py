@@ -287,3 +287,19 @@ def test_rights_need_tls(tmp_path):
     with running(tmp_path, nodes=1) as cluster:
         command(cluster, "user create ann")
         assert "accepts plaintext" in command(cluster, "auth enable", 3)["error"]
+
+
+def test_permissions_return_only_with_the_backup_of_their_namespace(cluster, tmp_path):
+    for name in ("shop", "payroll"):
+        cluster.run(f"namespace create {name}")
+        cluster.run(f"put k {name} -n {name}")
+    as_agency = {"HOLDFAST_TOKEN": cluster.user("agency", "read -n shop")}
+    cluster.run(f"backup create {tmp_path}/backups")
+
+    cluster.run("namespace delete shop --confirm shop")
+    cluster.run(f"backup restore {tmp_path}/backups -n shop")
+    assert cluster.run("get k -n shop", 0, as_agency)["value"] == "shop"
+
+    cluster.run("namespace delete shop --confirm shop")
+    cluster.run(f"backup restore {tmp_path}/backups -n payroll --as shop")
+    assert cluster.run("get k -n shop", None, as_agency)["reason"] == "PERMISSION_DENIED"
