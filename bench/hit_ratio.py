@@ -42,7 +42,14 @@ def read_trace(path: str, length: int) -> list[bytes]:
 
 
 def replay(
-    endpoints: str, policy: str, trace: Sequence[bytes], entries: int, *, followers: bool, disturbed: bool
+    endpoints: str,
+    policy: str,
+    trace: Sequence[bytes],
+    entries: int,
+    *,
+    followers: bool,
+    disturbed: bool,
+    permanent: int = 0,
 ) -> tuple[float, dict[float, float]]:
     """Replays a trace, and returns its hit ratio in percent and the predictions of `namespace advise`.
 
@@ -50,15 +57,19 @@ def replay(
         followers: Whether any replica may serve reads.
         disturbed: Whether to change the leader halfway, and then split the shard into two with half the
             budget each.
+        permanent: How many keys without a TTL to store first, in additional room.
     """
     command, name = Holdfast(endpoints), f"trace{time.time_ns()}"
     size = max(1200, 2 * MIB // entries + 1)  # half the budget is still a valid one
-    value, budget = b"v" * (size - KEY_BYTES - KEY_OVERHEAD_BYTES), entries * size
+    value, budget = b"v" * (size - KEY_BYTES - KEY_OVERHEAD_BYTES), (entries + permanent) * size
     # Hashed, so that a split divides the load as it divides the budget.
     command.json("namespace", "create", name, "--hashed", "--budget", str(budget), "--eviction", policy)
     [group] = [str(shard["group"]) for shard in command.json("shard", "list") if shard["namespace"] == name]
     level = holdfast.Level.SESSION if followers else holdfast.Level.LINEARIZABLE
     with holdfast.connect_blocking(endpoints, namespace=name, level=level, timeout_s=20) as client:
+        for first in range(0, permanent, 500):
+            numbers = range(first, min(first + 500, permanent))
+            client.put_many({(b"p%d" % number).ljust(KEY_BYTES): value for number in numbers})
 
         def misses(part: Sequence[bytes]) -> int:
             return textbook.replay(
@@ -96,6 +107,9 @@ def main() -> None:
     parser.add_argument("--eviction", action="append", metavar="POLICY", help="may be repeated")
     parser.add_argument("--followers", action="store_true", help="any replica answers reads")
     parser.add_argument("--disturbed", action="store_true", help="change the leader and split, in the middle")
+    parser.add_argument(
+        "--permanent", type=int, default=0, metavar="N", help="N keys without a TTL per entry"
+    )
     parser.add_argument("--advice", action="store_true", help="check `namespace advise` by further replays")
     parser.add_argument("--length", type=int, default=100_000, help="reads of each trace")
     options = parser.parse_args()
@@ -106,7 +120,7 @@ def main() -> None:
                 trace = read_trace(path, options.length)
                 ratio, advice = replay(
                     side.endpoints, policy, trace, int(entries), followers=options.followers,
-                    disturbed=options.disturbed,
+                    disturbed=options.disturbed, permanent=options.permanent * int(entries),
                 )  # fmt: skip
                 ratios.append(ratio)
                 expected = textbook.hit_ratio(model, trace, int(entries))
