@@ -21,6 +21,7 @@ FEATURES: Final = {
         "an unsafe cordon by id is refused for clients of 0.7.0 too",
         "new namespaces without a policy, and `default` with clock or adaptive, evict only keys with a TTL",
         "a touch needs a TTL, an increment an amount, and a range delete a bound or `all_keys`",
+        "a put cannot destroy a device's document, and a rollout for all devices needs `all_devices`",
     ),
 }
 """The features that each level above the floor adds, as `holdfast cluster upgrade` lists them."""

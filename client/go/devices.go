@@ -33,6 +33,9 @@ type Section struct {
 	JSON     json.RawMessage // an object
 	Revision uint64          // of its last change; 0: there was none
 	Point    string          // for DeviceWatch.Since
+	// Partial means that desired settings were never given as a whole, by Replace, a row or an import. The device or
+	// your database may then have others, so a missing field does not count as deleted.
+	Partial bool
 }
 
 // DeviceUpdate has a JSON merge patch (RFC 7396) for at least one section: objects are merged, null deletes, and all
@@ -219,7 +222,12 @@ func (c *Client) DeleteDevice(ctx context.Context, name string, conditions ...De
 }
 
 func newSection(section *pb.DeviceSection) Section {
-	return Section{JSON: jsonObject(section.GetJson()), Revision: section.GetRevision(), Point: section.GetPoint()}
+	return Section{
+		JSON:     jsonObject(section.GetJson()),
+		Revision: section.GetRevision(),
+		Point:    section.GetPoint(),
+		Partial:  section.GetPartial(),
+	}
 }
 
 func jsonObject(text string) json.RawMessage { return json.RawMessage(cmp.Or(text, "{}")) }

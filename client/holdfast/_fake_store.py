@@ -14,10 +14,12 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
+from holdfast._shared.device_values import WOULD_DESTROY, record_in
+from holdfast._shared.documents import reserved
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.arguments import INT64_MAX, INT64_MIN
 from holdfast._shared.revised import ending_with
-from holdfast.errors import Reason
+from holdfast.errors import HoldfastError, Reason
 from holdfast.keys import KEY_BYTES_MAX, KeyRange
 from holdfast.types import Event, EventKind, Outcome
 
@@ -51,6 +53,7 @@ class FakeStore:
     def __init__(self) -> None:
         self.keys: dict[bytes, Record] = {}
         self.tombstones: set[bytes] = set()  # the devices whose documents were deleted
+        self.kept_versions: dict[bytes, int] = {}  # the last version of each deleted document
         self.revision = 0
         self.events: list[Event] = []  # in the order of their revisions
         self._due_ms = 0.0  # no key expires earlier, so most operations need not check every key
@@ -74,6 +77,8 @@ class FakeStore:
                 self._commit(after, result, now_ms)
                 if operation.delete.leaves_tombstone:
                     self._leave_tombstone(operation.key, result)
+                if operation.delete.kept_version:
+                    self.kept_versions[operation.key] = operation.delete.kept_version
         except Refused as refused:
             failed = wire.Result(sequence=operation.sequence, revision=refused.revision)
             failed.error.reason = int(refused.reason)  # type: ignore[assignment]
@@ -102,6 +107,8 @@ class FakeStore:
             self.revision += 1
         for key in gone:
             before = self.keys.pop(key)
+            if kind is EventKind.DELETED:
+                self._keep_version(key, before)
             self.events.append(Event(kind, key, None, self.revision, before.value, 0))
         return len(gone)
 
@@ -116,6 +123,8 @@ class FakeStore:
             raise Refused(Reason.INVALID, "the operation has no kind")
         old = after.get(key, self.keys.get(key))
         changed, record = _STEPS[kind](getattr(operation, kind), old, result, revision, now_ms)
+        if changed and record is not None and kind != "touch":
+            _check_value(key, old, record, now_ms)
         if changed:
             result.revision = revision
             after[key] = record
@@ -131,17 +140,22 @@ class FakeStore:
             previous = old.value if old else None
             if record is None:
                 if old is not None:
-                    del self.keys[key]
+                    self._keep_version(key, self.keys.pop(key))
                     self.events.append(Event(EventKind.DELETED, key, None, self.revision, previous, 0))
                 continue
             self.keys[key] = record
             self.tombstones.discard(key)
+            self.kept_versions.pop(key, None)
             self._due_ms = min(self._due_ms, record.deadline_ms or self._due_ms)
             is_touch = record.revision != self.revision
             kind = EventKind.TOUCHED if is_touch else EventKind.PUT
             value = None if is_touch else record.value
             self.events.append(Event(kind, key, value, self.revision, previous, record.deadline_ms))
         self.expire(now_ms)
+
+    def _keep_version(self, key: bytes, deleted: Record) -> None:
+        if document := record_in(deleted.value):
+            self.kept_versions[key] = document.version
 
     def _leave_tombstone(self, key: bytes, result: wire.Result) -> None:
         """A new tombstone is an event even if the key was absent."""
@@ -218,6 +232,17 @@ def _ttl(record: Record, now_ms: int) -> int:
 
 def _invalid(field: str, message: str) -> Refused:
     return Refused(Reason.INVALID, f"{field}: {message}", field=field)
+
+
+def _check_value(key: bytes, old: Record | None, new: Record, now_ms: int) -> None:
+    """Refuses a value that would destroy a device's document, or that a reserved key must not have."""
+    if old is not None and record_in(old.value) and not record_in(new.value):
+        raise Refused(Reason.WRONG_TYPE, WOULD_DESTROY)
+    if reserved.is_reserved(key):
+        try:
+            reserved.check_value(key, new.value, _ttl(new, now_ms))
+        except HoldfastError as refusal:
+            raise Refused(refusal.reason, refusal.message, field=refusal.field) from None
 
 
 def _check_bounds(increment: Any, field: str) -> None:

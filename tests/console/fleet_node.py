@@ -40,8 +40,9 @@ class FleetNode(WebCluster):
     def desired(self, device):
         return json.loads(self.document(device)["desired"]["json"])
 
-    def put(self, key, value, namespace="cache"):
-        self.call("Cache/Put", key={"namespace": namespace, "key": b64(key)}, put={"value": b64(value)})
+    def put(self, key, value, namespace="cache", **options):
+        put = {"value": b64(value), **options}
+        self.call("Cache/Put", key={"namespace": namespace, "key": b64(key)}, put=put)
 
     def gets(self, namespace):
         """Hits and misses."""

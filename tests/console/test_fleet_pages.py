@@ -584,7 +584,7 @@ def test_a_pattern_that_is_too_long_is_refused(page, node):
 
 def test_connections_are_shown_selected_and_forgotten_with_their_bridge(page, node):
     """A rejection stays text. The page notices the end of the bridge, which changes no document."""
-    node.put(BRIDGE_KEY, RUN.pack(7), "fleet")
+    node.put(BRIDGE_KEY, RUN.pack(7), "fleet", ttl_ms=3_600_000)
     notes = {"on": {"connected": True, "rejection": f"400 {MARKUP}"}, "off": {"connected": False}, "new": {}}
     for name, note in notes.items():
         node.update(f"linked-{name}", desired={"a": 1})
@@ -598,7 +598,7 @@ def test_connections_are_shown_selected_and_forgotten_with_their_bridge(page, no
     expect(page.locator(".notice")).to_contain_text(MARKUP)
     expect(page.locator(".facts .badge")).to_have_text("connected")
     check_accessibility(page)
-    node.put(BRIDGE_KEY, RUN.pack(8), "fleet")
+    node.put(BRIDGE_KEY, RUN.pack(8), "fleet", ttl_ms=3_600_000)
     expect(page.locator(".facts")).to_contain_text("unknown")
 
 

@@ -44,7 +44,7 @@ class Bridge:
     async def start(self):
         self.presence = presence.Presence(Run(Job(namespace="fleet", name="m", kind="mqtt"), None))
         self.presence._has_key, self.fetches = True, fetches.Fetches(Settings(), self.presence)
-        put = {"value": RUN.pack(self.presence._id)}
+        put = {"value": RUN.pack(self.presence._id), "ttl_ms": 10**11}
         await self.world.keys.ask(cache_pb2.Operation(key=BRIDGE_KEY, put=put))
 
     async def log(self, *lines, after_s=0.5):

@@ -204,6 +204,7 @@ STOPS_AT = {
         "holdfast._admin.*",
         "holdfast.admin.*",
         "holdfast._shared.device_rules",
+        "holdfast._shared.device_values",
         "holdfast._shared.indexed_paths",
         "holdfast_node.node.indexes",
         "holdfast._shared.documents.*",

@@ -9,6 +9,7 @@ import holdfast
 import pytest
 from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast._shared.device_rules import NO_RULES
+from holdfast._shared.documents import reserved
 from holdfast._shared.documents.store import SCHEMA_KEY
 from holdfast.v1 import recovery_pb2
 from holdfast.v1.recovery_pb2_grpc import RecoveryStub
@@ -149,14 +150,18 @@ async def test_the_key_of_a_dump_becomes_the_schema(cluster):
 
 
 @with_cluster(1)
-async def test_a_key_that_is_too_large_for_a_schema_refuses_writes_until_it_is_replaced(cluster):
+async def test_junk_that_an_earlier_release_took_for_a_schema_names_its_remedy(cluster, monkeypatch):
     client = await fleet(cluster)
-    await client.put(SCHEMA_KEY, bytes(1 << 20))
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(reserved, "check_value", lambda *_: None)
+        await client.put(SCHEMA_KEY, bytes(1 << 20))
     await asyncio.sleep(2)
     await empty(client)
 
     with pytest.raises(holdfast.InvalidError, match="This is the stored schema"):
         await client.devices.update("lamp", {"level": 1})
+    with pytest.raises(holdfast.InvalidError, match="the stored one is damaged"):
+        await client.devices.get_schema()
     await client.devices.set_schema(None)
     assert not await is_bound(client)
 
@@ -200,6 +205,7 @@ async def test_deleted_versions_last_their_time_however_many_tombstones_there_ar
         await client.devices.delete(name)  # neither forgets nor prolongs the version
     assert (await client.devices.update("lamp0", {"level": 1})).version == 2
     await asyncio.sleep(20)
+    await client.devices.delete("another")  # the versions that have had their time make way for it
     assert (await client.devices.update("lamp1", {"level": 1})).version == 1
 
 

@@ -17,6 +17,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 
+from holdfast._shared.device_values import PREFIXES
 from holdfast._shared.revised import ending_with
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange, prefix_end
@@ -25,6 +26,7 @@ from holdfast.units import HASH_BYTES, is_among
 from msgspec.structs import replace
 
 from holdfast_node import limits
+from holdfast_node.cache import documents
 from holdfast_node.cache.keyspace import tombstones
 from holdfast_node.cache.keyspace.eviction import RECENCY_MAX, RECENCY_NEW, make_room
 from holdfast_node.cache.keyspace.history import DELETED, PUT, TOUCHED
@@ -182,6 +184,13 @@ def write(space: Keyspace, op: Op) -> OpResult:
     old = space.live(key) if space.pages.deadlines.count else space.pages.get(key)
     revision = space.revision + 1
     result, event, record = _STEPS[kind](op, old, space.stamp_ms, revision)
+    if (
+        old
+        and event
+        and old.startswith(PREFIXES, HEADER_BYTES)
+        and (refusal := _guard(space, op, old, record))
+    ):
+        return refusal
     if (op.leaves_tombstone or op.kept_version) and not result.error:
         is_news = tombstones.add(space, key, op.kept_version, is_deleted=op.leaves_tombstone)
         if is_news and not event and space.level >= RULES_LEVEL:  # a device may be watching its absent key
@@ -197,6 +206,14 @@ def write(space: Keyspace, op: Op) -> OpResult:
     space.revision = revision
     space.change(event, key, revision, record, old)
     return result
+
+
+def _guard(space: Keyspace, op: Op, old: bytes, new: bytes | None) -> OpResult | None:
+    """Returns the refusal of a write that would harm a document. If it deletes one, keeps its version."""
+    refusal = documents.refusal(space, op, old, new)
+    if refusal is None and new is None and not op.kept_version:
+        documents.keep_version(space, op.key, old)
+    return refusal
 
 
 def _delete_range(space: Keyspace, op: Op) -> OpResult:
@@ -219,6 +236,8 @@ def _delete_range(space: Keyspace, op: Op) -> OpResult:
         return OpResult(more=more, next=next_start)
     space.revision = revision = space.revision + 1
     for key, record in gone:
+        if record.startswith(PREFIXES, HEADER_BYTES):
+            documents.keep_version(space, key, record)
         space.change(DELETED, key, revision, None, record)
     return OpResult(0, revision, deleted=len(gone), more=more, next=next_start)
 
@@ -287,6 +306,8 @@ def _transaction(space: Keyspace, op: Op) -> OpResult:
     for index, step in enumerate(then if succeeded else otherwise):
         old = after[step.key]
         result, event, record = _STEPS[step.kind](step, old, space.stamp_ms, revision)
+        if old is not None and event and old.startswith(PREFIXES, HEADER_BYTES):
+            result = documents.refusal(space, step, old, record) or result
         if result.error:
             field = f"txn.{'then' if succeeded else 'otherwise'}[{index}]"
             return replace(result, field=field, message=f"{field}: {result.message}")
@@ -303,10 +324,16 @@ def _transaction(space: Keyspace, op: Op) -> OpResult:
         return refusal
     space.revision = revision
     for key in sorted(events):
-        # A key that was created and deleted within the transaction needs no event.
-        if before[key] is not None or after[key] is not None:
-            space.change(events[key], key, revision, after[key], before[key])
+        _commit(space, events[key], key, before[key], after[key])
     return OpResult(0, revision, txn=outcome)
+
+
+def _commit(space: Keyspace, event: int, key: bytes, old: bytes | None, new: bytes | None) -> None:
+    """Stores what a transaction has made of a key. One that it has created and deleted needs no event."""
+    if new is None and old is not None and old.startswith(PREFIXES, HEADER_BYTES):
+        documents.keep_version(space, key, old)
+    if old is not None or new is not None:
+        space.change(event, key, space.revision, new, old)
 
 
 def _make_room_for(

@@ -31,7 +31,7 @@ from typing import NamedTuple
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange
 from holdfast.types import Level
-from holdfast.units import EVERYWHERE
+from holdfast.units import EVERYWHERE, HASH_BYTES
 
 from holdfast_node import limits
 from holdfast_node.cache import estimates, handover, operations, runs
@@ -153,6 +153,7 @@ class State:
 
     def _apply_batch(self, batch: Entry) -> list[Sequence[OpResult]]:
         space = self._space
+        space.key_offset = 0 if batch.units is None else HASH_BYTES
         victims = batch.victims
         if victims is not None:
             eviction.evict_named(space, victims.before)

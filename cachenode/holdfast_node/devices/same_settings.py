@@ -30,7 +30,7 @@ def _settings_of(document: StoredDocument) -> tuple[object, ...]:
     record = document.record
     row_version = record.row_version if record.HasField("row_version") else None
     revision = document.revision_of("desired", stored := record.desired)
-    return stored.json, revision, record.created_ms, record.unsealed_until, row_version
+    return stored.json, revision, record.is_partial, record.created_ms, record.unsealed_until, row_version
 
 
 def _field_of(event: Event) -> bytes:

@@ -23,7 +23,7 @@ from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
-from holdfast_node.devices import levels, operations, repeats
+from holdfast_node.devices import levels, operations, redaction, repeats, reserved_keys
 from holdfast_node.devices.fleet_watch import watch_fleet
 from holdfast_node.devices.history import device_history
 from holdfast_node.devices.permissions import authorize, only_observes
@@ -70,6 +70,7 @@ class DevicesService:
         self.rules = RuleKeeper(context, core, LeaderCalls(context, core, forwarder), self)
         self.writer = DeviceWriter(context, self)
         context.start_device_calls = self.writer.start
+        context.check_reserved_keys = partial(reserved_keys.check_write, context)
         self._signals = Signals(context, forwarder)
         self._watch_prefix = WatchService(context, forwarder).watch_prefix
         # Three queues for each namespace, so that neither a returning fleet nor a search holds up others.
@@ -283,6 +284,8 @@ class DevicesService:
         is_device = self._authorize(call, method, request)  # a permission may have ended while it waited
         store = self.store(spec.namespace, call)
         store.follow(request.device.encode())
+        if not (is_device or call.caller.may_read(spec.namespace, request.device.encode())):
+            done = partial(_redacted, request, done)
         store.start_write(spec, partial(_finish, store, request, is_device, done))
 
     def start_get(self, method: str, request: pb.DevicesGetRequest, call: Call, done: Finish) -> None:
@@ -454,6 +457,15 @@ def _finish(store: ClusterStore, request: Any, is_device: bool, done: Finish, ou
         if is_device:
             _hide_from_device(outcome)
     done(outcome, store.origin(is_narrow=is_device))
+
+
+def _redacted(request: Any, done: Finish, outcome: Any, origin: Origin | None) -> None:
+    """Passes a write's outcome on to a caller who may not read the device."""
+    if isinstance(outcome, HoldfastError):
+        done(redaction.redacted_error(request, outcome), origin)
+    else:
+        redaction.redact_response(request, outcome)
+        done(outcome, origin)
 
 
 def _hide_from_device(response: Any) -> None:

@@ -62,7 +62,7 @@ class StreamOperations:
     def changes_of(self, section: str) -> Callable[[bytes, bytes], bool]:
         if section not in SECTIONS:
             raise invalid("device_section", f"must be desired, reported or labels, not {section[:40]!r}")
-        return partial(history.has_changed, section)
+        return history.SectionChanges(section)
 
     def reader(self, frame: Batch) -> Reader:
         return _Reader(self._context, self._service, frame)

@@ -41,7 +41,7 @@ from holdfast_node.cache.op import DEVICE_METHODS, GET, DeviceCall, Op
 from holdfast_node.cache.operations import get_result
 from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.runs import untimely
-from holdfast_node.devices import operations, rules
+from holdfast_node.devices import operations, redaction, rules
 from holdfast_node.devices.store import LARGE_BYTES, ClusterStore, age_of
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.batch import Batch, Reply, Settled
@@ -107,6 +107,20 @@ class _Call:
         self.part, self.op, self.line = part, op, line
         self.given = cast("DeviceCall", op.feature)
         self.check = operations.check_of(self.given.field, self.given.request) if op.not_after else 0
+
+    @property
+    def may_read(self) -> bool:
+        """Whether the outcome may show the document. The service that has cleared a caller decides itself."""
+        batch = self.part.batch
+        if batch.caller.is_cleared:
+            return True
+        return batch.caller.may_read(batch.namespace, self.given.request.device.encode())
+
+    def shown(self, response: Any) -> Any:
+        """Returns a response, without what its caller may not see."""
+        if not self.may_read:
+            redaction.redact_response(self.given.request, response)
+        return response
 
 
 class _Line:
@@ -319,13 +333,14 @@ class DeviceWriter:
         try:
             draft = call.draft = decide(call.write, found, attempt)
         except HoldfastError as exc:
-            call.draft = exc.with_traceback(None)
+            failure = exc.with_traceback(None)
+            call.draft = failure if call.may_read else redaction.redacted_error(given.request, failure)
             return None
         if draft.change is None:
             return None
         answer = b""
         if in_session:
-            answer = _result_of(given.field, call.write.answer(draft))
+            answer = _result_of(given.field, call.shown(call.write.answer(draft)))
         not_after = call.op.not_after or now_ms + max(1, int(1000 * (batch.deadline - now)))
         return operations.write_of_draft(draft, call.op, not_after, call.check, answer, batch.units)
 
@@ -339,7 +354,7 @@ class DeviceWriter:
         stored = get_result(state.pages.get(op.key), state.stamp_ms, state.stamp_ms)
         is_deleted, kept_version = False, 0
         if stored.value is None:
-            is_deleted, kept_version, _ = state.tombstone(op.key, call.part.time_ms)
+            is_deleted, kept_version, _ = state.tombstone(op.key)  # however old its version is
         found = Found(stored.value or b"", stored.revision, is_deleted, call.age_ms or 0)
         earlier = (
             state.sessions.result_of(call.part.batch.session, op, call.check, state.stamp_ms)
@@ -438,7 +453,7 @@ class DeviceWriter:
             raise draft
         if revision:
             draft.document.key_revision = revision
-        response, context, shard = write.response(draft), self._context, part.shard
+        response, context, shard = call.shown(write.response(draft)), self._context, part.shard
         if call.age_ms:
             operations.add_age(
                 response, call.age_ms, shard.state.policy.mirror, needs_primary=write.needs_primary

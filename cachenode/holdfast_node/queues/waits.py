@@ -75,6 +75,13 @@ def _revision_to_copy(shard: Shard, place: bytes) -> int:
     return record.revision if record and any(each is None or each.copied for each in changes) else 0
 
 
+def _shown(reason: str, request: pb.ChangesWaitRequest, call: Call) -> str:
+    """Returns a consumer's reason as the caller may see it. A database may have quoted the row."""
+    if call.caller.may_read(request.namespace, request.key):
+        return reason
+    return "only a user who may read the key is told why"
+
+
 class QueueWaits:
     """The calls that wait at this node for a page of changes, or until a change is stored."""
 
@@ -147,7 +154,7 @@ class QueueWaits:
                 raise context.routing.unknown_namespace(request.namespace)
             try:
                 if (shard := self._local(entry)) is not None:
-                    if not (names := await self._unconfirmed(shard, request, place, left_s)):
+                    if not (names := await self._unconfirmed(shard, request, place, left_s, call)):
                         return
                     message = f"the write still waits for consumer {', '.join(names)}"
                     reasons = (
@@ -155,7 +162,7 @@ class QueueWaits:
                         for queue in shard.state.queues.values()
                         if queue.consumer.stores
                     )
-                    message += "".join(f" ({each})" for each in reasons if each)
+                    message += "".join(f" ({_shown(each, request, call)})" for each in reasons if each)
                     late = error(Reason.DEADLINE, f"{message}: {wait_advice(request.namespace)}")
                 elif not call.is_forwarded and (address := self._other_node(entry)):
                     await self._forward(address, request, min(left_s, 4 * REVIEW_S), call)
@@ -171,7 +178,7 @@ class QueueWaits:
         raise late
 
     async def _unconfirmed(
-        self, shard: Shard, request: pb.ChangesWaitRequest, place: bytes, left_s: float
+        self, shard: Shard, request: pb.ChangesWaitRequest, place: bytes, left_s: float, call: Call
     ) -> list[str]:
         """Waits briefly, and returns the consumers that have still not confirmed the write.
 
@@ -203,7 +210,8 @@ class QueueWaits:
         for name in before:
             verdict = verdicts.get(name, "")
             if verdict:
-                raise error(Reason.NOT_STORED, f"consumer {name} has refused the key: {verdict}")
+                reason = _shown(verdict, request, call)
+                raise error(Reason.NOT_STORED, f"consumer {name} has refused the key: {reason}")
             if verdict == "" and shard.state.has_missed(name, place, request.revision):
                 message = (
                     f"consumer {name} may not have received the write: its queue was dropped, or began"

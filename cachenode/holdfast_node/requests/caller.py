@@ -346,6 +346,10 @@ class Caller:
         grants = self._authorizer.identify(self.claim).grants
         return KeyPermissions() if grants is None else grants.to_keys(namespace)
 
+    def may_read(self, namespace: str, key: bytes) -> bool:
+        """Returns whether an answer may show the caller what this key holds. Nothing is audited."""
+        return not self._authorizer.enabled or key.startswith(self.permissions_to(namespace).read)
+
     def is_device_in(self, namespace: str) -> bool:
         """Returns whether the caller has the `device` permission in the namespace. Nothing is audited."""
         grants = self._authorizer.identify(self.claim).grants

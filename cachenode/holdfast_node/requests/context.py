@@ -66,6 +66,8 @@ class NodeContext:
         stored: The namespace and prefix of each consumer that stores.
         range_guards: The functions that see a range of a shard before it is deleted. Each can refuse that by
             raising HoldfastError.
+        check_reserved_keys: Sees each write that may name a key which begins with the byte FF. It can refuse
+            that by raising HoldfastError.
         start_device_calls: Passes a batch's device calls to their writer (devices/writer.py). It returns, for
             each shard, what the batch's reads must wait for.
         authorizer: Decides who may do what.
@@ -96,6 +98,7 @@ class NodeContext:
     joined_at: str = ""
     stored: tuple[tuple[str, bytes], ...] = ()
     range_guards: list[Callable[[Shard, KeyRange], None]] = field(default_factory=list)
+    check_reserved_keys: Callable[[Any, Shard, Op], None] = lambda *_: None
     start_device_calls: Callable[[Any, dict[Shard, list[Op]]], dict[Shard, PrecedingWrites]] = field(
         init=False
     )

@@ -23,6 +23,7 @@ from typing import cast
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.types import Level
+from holdfast.units import HASH_BYTES
 from msgspec import Struct, field
 
 from holdfast_node import limits
@@ -38,6 +39,7 @@ from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.writes import Outcomes, Write, WriteDone
 
 _LEVELS = (None, *Level)
+_RESERVED = 0xFF
 _SESSION = int(Level.SESSION)
 # The services that make these operations check the permissions for them.
 _OF_SERVICES = QUEUE_KINDS | {MIRROR_STEP}
@@ -111,6 +113,7 @@ class Executor:
         reads: defaultdict[ReadGroup, list[Op]] = defaultdict(list)
         devices: set[bytes] = set()
         shards = self._context.routing.locate_each(batch.namespace, ops)
+        skip = 0 if batch.units is None else HASH_BYTES
         for encoded, op, shard in zip(data, ops, shards, strict=True):
             if op.omitted and (omission := omission_error(op, self._context.feature_level)):
                 batch.refuse((op,), omission)
@@ -124,6 +127,8 @@ class Executor:
             elif op.kind == DEVICE_CALL:
                 calls.setdefault(shard, []).append(op)
                 devices.add(op.key)
+            elif (not op.key or op.key[skip] == _RESERVED) and (refusal := self._reserved(batch, op, shard)):
+                batch.refuse((op,), refusal)
             elif shard in writes:
                 writes[shard].data.append(encoded)
                 writes[shard].ops.append(op)
@@ -173,6 +178,14 @@ class Executor:
                     guard(shard, op.span())
             except HoldfastError as refusal:
                 return refusal
+        return None
+
+    def _reserved(self, batch: Batch, op: Op, shard: Shard) -> HoldfastError | None:
+        """Returns the refusal of a write that would harm a reserved key, or None."""
+        try:
+            self._context.check_reserved_keys(batch.caller, shard, op)
+        except HoldfastError as refusal:
+            return refusal.with_traceback(None)
         return None
 
     def _start(

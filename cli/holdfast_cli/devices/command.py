@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 from holdfast._shared.documents import patches
-from holdfast.errors import ConditionFailedError, PermissionDeniedError
+from holdfast.errors import ConditionFailedError, InvalidError, PermissionDeniedError
 
 from holdfast_cli.calls import call_admin, sendable
 from holdfast_cli.commands import (
@@ -479,7 +479,7 @@ def schema(options: Options, file: Path | None, remove: bool, namespace: str) ->
     syntax_hints.warn_of_schema(rules or {})
 
     async def work(devices: Devices) -> str:
-        with suppress(ValueError):  # a stored schema that is not valid JSON can be replaced too
+        with suppress(InvalidError):  # a stored schema that is not valid JSON can be replaced too
             if remove and await devices.get_schema() is None:
                 return f"{namespace} has no schema: nothing has changed"
         await devices.set_schema(rules)

@@ -55,7 +55,7 @@ def part(device: Device, root: str) -> Any:
 def fields(device: Device) -> Fields:
     sections = {name: getattr(device, name) for name in SECTIONS}
     return {
-        "device": device.name, **sections, "delta": device.delta,
+        "device": device.name, **sections, "delta": device.delta, "partial": device.desired.partial,
         "revisions": {name: section.revision for name, section in sections.items()},
         "created_ms": device.created_ms, "heard_ms": device.heard_ms, "version": device.version,
         "connection": part(device, "connection"), "unconfirmed": list(device.unconfirmed),

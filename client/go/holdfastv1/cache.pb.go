@@ -4746,7 +4746,7 @@ type HistoryRequest struct {
 	// The maximum number of changes, at most 1000. Default: 20.
 	Limit uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
 	// For a device's document: leaves out the writes that have not changed this section, which is "desired", "reported"
-	// or "labels".
+	// or "labels". It also leaves out those of earlier documents with the same name.
 	DeviceSection string `protobuf:"bytes,3,opt,name=device_section,json=deviceSection,proto3" json:"device_section,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -5,7 +5,6 @@ They validate arguments and convert results. `_remote.py` or `_fake.py` makes th
 
 from __future__ import annotations
 
-import json
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from decimal import Decimal
@@ -38,7 +37,7 @@ from holdfast.devices._results import (
     device_of,
     updated_of,
 )
-from holdfast.errors import ClientUnusableError
+from holdfast.errors import ClientUnusableError, InvalidError
 from holdfast.keys import KeyRange
 from holdfast.types import Level
 from holdfast.v1 import devices_pb2 as pb
@@ -252,7 +251,8 @@ class Devices:
     ) -> Desired | None:
         """Returns only a device's desired settings, or None if it has no document.
 
-        It is faster than `get` and takes the same arguments.
+        It is faster than `get` and takes the same arguments. The result's `partial` says whether the device
+        may have further settings, as after a patch of a document that the cluster had lost.
         """
         request = _get_request(device, level, bound_ms, fetch)
         request.view = pb.DevicesGetRequest.VIEW_DESIRED
@@ -468,7 +468,11 @@ class Devices:
     async def get_schema(self, *, timeout_s: float | None = None) -> dict[str, Any] | None:
         """Returns the namespace's JSON Schema for desired settings, or None if it has none."""
         response = await self._call(pb.DevicesGetSchemaRequest(), timeout_s)
-        return json.loads(response.schema) if response.schema else None
+        try:
+            return patches.parsed(response.schema, "schema") if response.schema else None
+        except InvalidError as fault:  # earlier releases stored any value of its key
+            advice = "replace it with `holdfast device schema --file`, or use --remove"
+            raise invalid("schema", f"the stored one is damaged ({fault.message}): {advice}") from None
 
     async def set_schema(self, schema: Mapping[str, Any] | None, *, timeout_s: float | None = None) -> None:
         """Sets the JSON Schema that `desired` must satisfy after each later update. None removes it."""

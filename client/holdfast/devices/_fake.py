@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -29,12 +29,15 @@ from holdfast.v1.devices_pb2 import DevicesWatchFleetResponse
 _NAMES = {"GetSchema": "get_schema", "SetSchema": "set_schema", "Find": "list", "Import": "update"}
 
 
-async def carry_out(write: Write, store: Store) -> Any:
-    """Does what the leader of a shard does for a write, with a store whose `ask` takes documents too."""
+async def carry_out(write: Write, store: Store, kept_version: Callable[[], int] = int) -> Any:
+    """Does what the leader of a shard does for a write, with a store whose `ask` takes documents too.
+
+    `kept_version` returns the last version of the device's deleted document, or 0.
+    """
     inputs, may_write = Inputs(store), True
     while True:
         found = await find(store, write.request.device)
-        attempt = Attempt(inputs, store.now_ms, may_write and not found.age_ms)
+        attempt = Attempt(inputs, store.now_ms, may_write and not found.age_ms, kept_version=kept_version())
         draft = await inputs.supply(partial(decide, write, found, attempt))
         try:
             if draft.change is not None:
@@ -152,7 +155,8 @@ class FakeDevices:
         return result
 
     async def write(self, request: Any) -> Any:
-        return await carry_out(methods.WRITE_OF[type(request)](request), self)
+        kept_version = partial(self._backend.store.kept_versions.get, request.device.encode(), 0)
+        return await carry_out(methods.WRITE_OF[type(request)](request), self, kept_version)
 
     async def copy_version(self, device: str, version: int) -> None:
         await save_version(self, device, version)

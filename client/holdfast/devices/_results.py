@@ -23,10 +23,12 @@ class Section(dict[str, Any]):
         point: Pass this as `since` to receive only later changes.
         stamps: The revision and time of each field, keyed by a JSON Pointer such as `"/net/mtu"`.
             `Devices.list` fills them in only with `stamps=True`.
+        partial: For `desired`, the same as `Desired.partial`. Otherwise False.
     """
 
     revision: int
     point: str
+    partial: bool
     stamps: dict[str, Stamp]
 
 
@@ -37,6 +39,8 @@ class Desired(dict[str, Any]):
         revision: The revision of the last change to the settings, or 0 if there was none. Use it as
             `if_revision`.
         point: Pass this as `since` to receive only later changes.
+        partial: True if the settings were never given as a whole, by `replace`, a row or an import. The
+            device or your database may then have others, so a missing field does not count as deleted.
         version: The document's version. Use it as `if_version`.
         row_version: The highest `row_version` of any update, or None if no update had one.
         age_ms: How stale the settings may be if they came from a mirror, or 0 if they came from the primary.
@@ -44,6 +48,7 @@ class Desired(dict[str, Any]):
 
     revision: int
     point: str
+    partial: bool
     version: int
     row_version: int | None
     age_ms: int
@@ -185,7 +190,7 @@ class Updated(int):
         version: The document's version after the update.
         created: Whether the update created the document.
         changed: For each section that changed, a patch of the changed and deleted fields. It is None if the
-            response to the first attempt was lost.
+            response to the first attempt was lost, or if you may not read the device.
         resent: The desired fields that kept their value but will be sent to the device again.
         superseded: Whether the document kept its settings because it has a newer `row_version` than the
             update.
@@ -220,7 +225,7 @@ def changes_of(message: Any) -> Changes:
 def desired_of(message: Any, age_ms: int) -> Desired:
     section = message.desired
     desired = Desired(json.loads(section.json or "{}"))
-    desired.revision, desired.point = section.revision, section.point
+    desired.revision, desired.point, desired.partial = section.revision, section.point, section.partial
     desired.version, desired.age_ms = message.version, age_ms
     desired.row_version = message.row_version if message.HasField("row_version") else None
     return desired
@@ -258,7 +263,7 @@ def device_of(message: Any, age_ms: int) -> Device:
 
 def _section(message: Any) -> Section:
     section = Section(json.loads(message.json or "{}"))
-    section.revision, section.point = message.revision, message.point
+    section.revision, section.point, section.partial = message.revision, message.point, message.partial
     section.stamps = {field.path: Stamp(field.revision, field.time_ms) for field in message.fields}
     return section
 

@@ -2410,7 +2410,7 @@ class HistoryRequest(_message.Message):
     """The maximum number of changes, at most 1000. Default: 20."""
     device_section: _builtins.str
     """For a device's document: leaves out the writes that have not changed this section, which is "desired", "reported"
-    or "labels".
+    or "labels". It also leaves out those of earlier documents with the same name.
     """
     @_builtins.property
     def key(self) -> Global___Key:

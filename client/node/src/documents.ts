@@ -21,6 +21,7 @@ export class DocumentReader {
       values: this.object(section?.json),
       revision: BigInt(section?.revision ?? 0),
       point: section?.point ?? "",
+      ...(section?.partial && { partial: true as const }),
     };
   }
 

@@ -112,8 +112,12 @@ export type WatchEvent =
 export type JsonObject = { [name: string]: unknown };
 /** A JSON merge patch (RFC 7396). Undefined fields are left out. NaN, an invalid Date or a Map is INVALID. */
 export type JsonPatch = object;
-/** `point` is for the option `since` of a watch. `revision` is that of its last change, or 0n. */
-export type DeviceSection = { values: JsonObject; revision: bigint; point: string };
+/**
+ * `point` is for the option `since` of a watch. `revision` is that of its last change, or 0n. `partial` is set if
+ * desired settings were never given as a whole, by `replace`, a row or an import. The device or your database may then
+ * have others, so a missing field does not count as deleted.
+ */
+export type DeviceSection = { values: JsonObject; revision: bigint; point: string; partial?: true };
 /** `version` rises with each change. `delta` has the desired fields that are not reported with the same value. */
 export type DeviceDocument = {
   device: string;

@@ -12,8 +12,8 @@ from holdfast._admin.clients import admin_of
 from holdfast._admin.devices import call_many_devices
 from holdfast._shared.cached_values import stored_key
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
+from holdfast._shared.device_values import record_in
 from holdfast._shared.documents import patches, rows
-from holdfast._shared.documents.stored import record_in
 from holdfast._shared.row_errors import RowError
 from holdfast._shared.text import one_line, text_of
 from holdfast._shared.threads import in_new_thread

@@ -3,7 +3,7 @@
 A watch shows both as the removal of a key. But firmware may reset itself on `delete/accepted`, which must not
 happen to a fleet whose namespace is emptied.
 
-The next document of a lost one starts at version 1, and firmware drops versions below those that it has seen.
+The next document of a lost one may start at version 1, and firmware drops versions below those it has seen.
 So the bridge remembers the last version, and raises the next document above it.
 """
 

@@ -15,11 +15,11 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
+from holdfast._shared.device_values import record_in
 from holdfast._shared.documents import patches, rows
 from holdfast._shared.documents.marks import is_new
 from holdfast._shared.documents.selection import DAMAGE, reader_of
 from holdfast._shared.documents.store import BRIDGE_KEY, SCHEMA_KEY
-from holdfast._shared.documents.stored import record_in
 from holdfast._shared.rollouts import mark_id
 from holdfast.errors import HoldfastError
 from holdfast.types import Event

@@ -41,6 +41,7 @@ class Keyspace:
         "expired_total",
         "hand",
         "history",
+        "key_offset",
         "level",
         "new_events",
         "observer",
@@ -66,6 +67,8 @@ class Keyspace:
         self.new_events: list[Change] | None = None
         # It learns of every change of a value, also of those by a restore, which are no events.
         self.observer: Observer | None = None
+        # The number of bytes that precede the key in the places of this entry.
+        self.key_offset = 0
         # How many keys this entry may still evict, and visit.
         self.evicts_left = EVICT_KEYS_MAX
         self.visits_left = EVICT_VISITS_MAX

@@ -13,12 +13,12 @@ from json.encoder import encode_basestring
 from typing import Final, NamedTuple
 
 from holdfast._shared.device_prefixes import DEFLATED, PLAIN
+from holdfast._shared.device_values import record_in
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.conditions import kin_of
 from holdfast._shared.documents.patches import Path
 from holdfast._shared.documents.search import VALUE_BYTES_MAX
 from holdfast._shared.documents.selection import DAMAGE, reader_of
-from holdfast._shared.documents.stored import record_in
 from msgspec import Struct
 
 from holdfast_node.cache.keyspace.record import HEADER_BYTES

@@ -43,5 +43,6 @@ class DeviceOperations(Protocol):
     def changes_of(self, section: str) -> Callable[[bytes, bytes], bool]:
         """Returns a test of whether a key's previous and new values differ in this section of a document.
 
-        Raises INVALID if there is no such section.
+        It must see the key's writes newest first, and fails for those of earlier documents. Raises INVALID if
+        there is no such section.
         """

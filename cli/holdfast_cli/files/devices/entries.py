@@ -42,6 +42,7 @@ class Entry:
             fields at or below its path.
         is_message: Whether it is one of a series of changes, of which the highest version wins.
         is_live: Whether its row exists although it has no settings.
+        is_partial: Whether the device may have settings that `desired` lacks.
     """
 
     form: str
@@ -54,6 +55,7 @@ class Entry:
     is_message: bool = field(default=False, compare=False)
     row_version: Any = None
     is_live: bool = False
+    is_partial: bool = False
 
 
 def shown(value: object) -> str:

@@ -63,7 +63,7 @@ _THING_FIELDS: Final = frozenset(
 )
 _HOLDFAST_FIELDS: Final = frozenset(
     ("device", "desired", "reported", "labels", "version", "row_version", "times", "stamps")
-) | {"delta", "revisions", "created_ms", "heard_ms", "point", "row_deleted", "sources"}
+) | {"delta", "revisions", "created_ms", "heard_ms", "point", "row_deleted", "sources", "partial"}
 
 
 class Formats:
@@ -260,6 +260,7 @@ class Formats:
         self._leave_out(value, _HOLDFAST_FIELDS)
         entry = Entry("Holdfast device", value["device"], version=value.get("version"))
         entry.row_version, entry.is_live = value.get("row_version"), value.get("row_deleted") is False
+        entry.is_partial = value.get("partial") is True
         for section in value.keys() & {*_SECTIONS, "labels"}:
             setattr(entry, section, object_at(value, section))
             if "stamps" in value:

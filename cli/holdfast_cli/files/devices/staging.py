@@ -120,6 +120,7 @@ class Staging:
                 self._add_times(section, values, times)
             if values and name == "desired" and self._rules:
                 schema.check(self._rules, values)
+        request.partial = entry.is_partial
         return request
 
     def _add_times(self, section: pb.DeviceSection, values: patches.Json, times: dict[str, Any]) -> None:

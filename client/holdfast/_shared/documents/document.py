@@ -12,11 +12,12 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
 from holdfast._shared.device_prefixes import DEFLATED, PLAIN
+from holdfast._shared.device_values import DEFLATE_BYTES
 from holdfast._shared.documents import confirmation, intents, layers, marks, patches
 from holdfast._shared.documents.home import Home, sealing_home
 from holdfast._shared.documents.preface import preface_of
 from holdfast._shared.documents.section import TRAIL_MIN, Section
-from holdfast._shared.documents.stored import DEFLATE_BYTES, StoredDocument
+from holdfast._shared.documents.stored import StoredDocument
 from holdfast.errors import Reason, error
 from holdfast.types import Outcome
 from holdfast.v1 import devices_pb2 as pb

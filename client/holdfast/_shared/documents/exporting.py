@@ -45,6 +45,8 @@ def _line(device: str, version: int, source: Any, times: Mapping[str, Mapping[st
         line["row_version"] = source.row_version
     if source.HasField("row_deleted"):
         line["row_deleted"] = source.row_deleted
+    if source.is_partial:
+        line["partial"] = True
     for name in SECTIONS:
         line[name] = msgspec.Raw(getattr(source, name).json or "{}")
     line["times"] = times

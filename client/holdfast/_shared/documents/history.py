@@ -6,10 +6,10 @@ import heapq
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from holdfast._shared.device_values import record_in
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.section import Stamp
-from holdfast._shared.documents.stored import record_in
 from holdfast.errors import HoldfastError
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
@@ -38,10 +38,23 @@ class Write(NamedTuple):
     is_touch: bool
 
 
-def has_changed(section: str, previous: bytes, value: bytes) -> bool:
-    """Returns whether a write of a device's key has changed this section."""
-    before, after = (getattr(record_in(each) or DeviceRecord(), section) for each in (previous, value))
-    return bool(before.json != after.json)
+class SectionChanges:
+    """Picks the writes that have changed a section of a key's latest document. Pass it all, newest first.
+
+    Earlier documents are left out, because their device may have had another owner.
+    """
+
+    def __init__(self, section: str) -> None:
+        self._section, self._is_over = section, False
+
+    def __call__(self, previous: bytes, value: bytes) -> bool:
+        if self._is_over:
+            return False
+        before, after = (record_in(each) or DeviceRecord() for each in (previous, value))
+        self._is_over = after.created_ms not in (0, before.created_ms)
+        if self._is_over and before.created_ms:  # a copy has replaced another document
+            return False
+        return bool(getattr(before, self._section).json != getattr(after, self._section).json)
 
 
 def rows(

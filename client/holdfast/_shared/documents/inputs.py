@@ -85,10 +85,9 @@ class Inputs:
 
     def deleted_version(self, write: Hashable, device: str, kept_version: int) -> int:
         """Returns the version from which a new document continues, given what its shard has kept."""
-        if not self.rules.is_adopted:
-            saved = self.fetched(write, partial(saved_version, self.store, device))
-            return kept_version if kept_version > saved and self._keeps_versions() else saved
-        return kept_version if self.rules.keeps_versions else 0
+        if self.rules.is_adopted:
+            return kept_version
+        return max(kept_version, self.fetched(write, partial(saved_version, self.store, device)))
 
     def save_version(self, write: Hashable, device: str, version: int) -> None:
         """Has the version of a document that is about to be deleted saved, if the namespace keeps those."""

@@ -13,11 +13,13 @@ import struct
 from typing import Final
 
 from holdfast._shared.device_prefixes import PLAIN
+from holdfast._shared.device_values import record_in
 from holdfast._shared.documents.home import SEAL_TAG, Home
 from holdfast._shared.varints import VARINTS, varint
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
 _AS_SEALS: Final = struct.Struct("<B8sBQ")
+_IS_PARTIAL: Final = DeviceRecord(is_partial=True).SerializeToString()
 _NUMBER: Final = rb"[\x80-\xff]{0,9}[\x00-\x7f]"
 # The preface, and then DeviceRecord.created_ms, perhaps heard_ms, and desired up to the size of its json
 _match_start = re.compile(
@@ -50,6 +52,8 @@ def settings_response(device: str, value: bytes, key_revision: int, home: Home) 
     section = b"".join(
         (b"\x0a", varint(size), text, b"\x10", varint(revision), b"\x1a", VARINTS[len(point)], point)
     )
+    if _IS_PARTIAL in value and _may_be_partial(value):
+        section += b"\x28\x01"  # DeviceSection.partial
     # DeviceDocument.device, desired, created_ms, version and row_version
     parts = [
         b"\x0a",
@@ -64,6 +68,12 @@ def settings_response(device: str, value: bytes, key_revision: int, home: Home) 
     ]
     document = b"".join([*parts, b"\x50", row_version] if row_version else parts)
     return b"\x0a" + varint(len(document)) + document
+
+
+def _may_be_partial(value: bytes) -> bool:
+    """Decodes the record, because a text or a number may have the bytes of `is_partial` too."""
+    record = record_in(value)
+    return record is None or record.is_partial
 
 
 def _is_text(data: bytes) -> bool:

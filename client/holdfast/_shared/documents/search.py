@@ -16,10 +16,10 @@ from typing import Any, Final, NamedTuple, Protocol
 from google.protobuf.message import DecodeError
 
 from holdfast._shared.device_prefixes import DEFLATED, PLAIN
+from holdfast._shared.device_values import unpacked
 from holdfast._shared.documents import connections, patches
 from holdfast._shared.documents.conditions import CLEAR, INCOMPARABLE, Doubt, path_of
 from holdfast._shared.documents.selection import DAMAGE, Selection, reader_of
-from holdfast._shared.documents.stored import unpacked
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.device_record_pb2 import DeviceRecord, DeviceSearch

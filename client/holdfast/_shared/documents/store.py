@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast._shared.device_rules import DELETED_MS, DeviceRules
 from holdfast._shared.documents import connections, patches
-from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.document import VERSION_MAX, Document
 from holdfast._shared.documents.home import Home
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason
 from holdfast.keys import KeyRange
@@ -160,17 +160,19 @@ async def save_version(store: Store, device: str, version: int) -> None:
 
 async def saved_version(store: Store, device: str) -> int:
     """Returns the version that `save_version` has written, or 0 if there is none."""
-    return _version_in((await store.read(DELETED_PREFIX + device.encode()))[0])
+    return version_in((await store.read(DELETED_PREFIX + device.encode()))[0])
 
 
 async def adopt_version(key: bytes, value: bytes, send: Callable[[cache.Operation], Awaitable[Any]]) -> None:
     """Gives a device's shard the version that `save_version` has written. Other keys are ignored."""
-    device, version = key.removeprefix(DELETED_PREFIX), _version_in(value)
+    device, version = key.removeprefix(DELETED_PREFIX), version_in(value)
     if not version or device in (key, b"") or device.startswith(b"\xff"):
         return
     with suppress(ConditionFailedError):  # the device has a document again
         await send(cache.Operation(key=device, delete=cache.Delete(if_revision=0, kept_version=version)))
 
 
-def _version_in(value: bytes) -> int:
-    return int(value[:10]) if value.isdigit() else 0
+def version_in(value: bytes) -> int:
+    """Returns the version in a value that `save_version` has written, or 0 for any other value."""
+    version = int(value) if value.isdigit() and len(value) <= len(str(VERSION_MAX)) else 0
+    return version if version <= VERSION_MAX else 0

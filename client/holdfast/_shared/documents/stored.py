@@ -9,43 +9,15 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from holdfast._shared.device_prefixes import DEFLATED, PLAIN
+from holdfast._shared.device_values import PREFIXES, unpacked
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.home import Home
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
-DEFLATE_BYTES: Final = range(256, 4097)
-"""Records of these sizes are compressed, because `reported` mostly repeats `desired`.
-
-Larger ones are not: a node estimates its work from the stored size.
-"""
-_PREFIXES: Final = (PLAIN, DEFLATED)
 _URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
 _parse_record: Final = DeviceRecord.FromString
-
-
-def unpacked(value: bytes) -> bytes:
-    """Returns the encoded DeviceRecord in a key's value. Raises DecodeError or zlib.error."""
-    data = value[len(PLAIN) :]
-    if value.startswith(DEFLATED):
-        unpacker = zlib.decompressobj(-12)
-        data = unpacker.decompress(data, DEFLATE_BYTES.stop)
-        if not unpacker.eof:
-            raise DecodeError
-    return data
-
-
-def record_in(value: bytes) -> DeviceRecord | None:
-    """Returns the record in a key's value, or None if the value is not a document."""
-    if not value.startswith(_PREFIXES):
-        return None
-    try:
-        record = _parse_record(unpacked(value))
-    except (DecodeError, zlib.error):
-        return None
-    return record if record.created_ms else None
 
 
 class StoredDocument:
@@ -73,7 +45,7 @@ class StoredDocument:
         self.version, self._created_ms = record.version, record.created_ms
         self._unsealed_until = record.unsealed_until
         self._is_withheld = False
-        if key_revision and not (self._created_ms and value.startswith(_PREFIXES)):
+        if key_revision and not (self._created_ms and value.startswith(PREFIXES)):
             raise self.foreign()
         self.is_sealed = home is None or value.endswith(home.seal(device, key_revision))
 
@@ -93,6 +65,7 @@ class StoredDocument:
         to.device, to.version, to.created_ms = self.device, self.version, self._created_ms
         if record.HasField("row_version"):
             to.row_version = record.row_version
+        to.desired.partial = record.is_partial or not record.desired.json
         return self._copy_section("desired", record.desired, to.desired)
 
     def copy_values(self, to: pb.DeviceDocument) -> None:

@@ -5,8 +5,8 @@ from unittest import mock
 import holdfast
 import pytest
 from holdfast._shared.device_prefixes import PLAIN
+from holdfast._shared.device_values import record_in
 from holdfast._shared.documents import listing, methods
-from holdfast._shared.documents.stored import record_in
 from holdfast.devices._fake import FakeDevices
 from holdfast.testing import FakeBlockingClient
 

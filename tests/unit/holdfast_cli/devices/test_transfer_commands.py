@@ -258,3 +258,12 @@ def test_an_import_resumes_after_the_pages_that_it_has_finished(console, monkeyp
 
     assert resumed["created"] + resumed["unchanged"] == 5
     assert len(console.json("device", "export")) == 9
+
+
+def test_partial_settings_stay_partial_through_an_export_and_an_import(console):
+    console.run("device", "set", "patched", "a=1")
+    console.run("device", "set", "whole", "a=1", "--replace")
+
+    (other := Console()).run("device", "import", "-", stdin=console.run("device", "export").stdout)
+
+    assert [other.json("device", "show", name)["partial"] for name in ("patched", "whole")] == [True, False]

@@ -1,5 +1,12 @@
 """The JSON Schema of a namespace, which its desired settings must satisfy."""
 
-from holdfast._shared.documents.schema.checking import check, check_new, is_ready, is_slow, prepare
+from holdfast._shared.documents.schema.checking import (
+    check,
+    check_loaded,
+    check_new,
+    is_ready,
+    is_slow,
+    prepare,
+)
 
-__all__ = ["check", "check_new", "is_ready", "is_slow", "prepare"]
+__all__ = ["check", "check_loaded", "check_new", "is_ready", "is_slow", "prepare"]

@@ -18,7 +18,8 @@ from holdfast._shared.documents import patches
 from holdfast._shared.documents.schema.cost import STEPS_MAX, Survey, steps_for
 from holdfast._shared.documents.schema.keywords import Location, check_keywords, draft_of
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, Reason
+from holdfast.errors import error as error_of
 
 Pause = Callable[[], Awaitable[None]]
 """A callback that lets the caller's other work run."""
@@ -36,6 +37,8 @@ STORED_FACTOR: Final = 4
 """The factor by which a stored schema may exceed these sizes, since earlier releases had no limit."""
 SLOW_STEPS: Final = 100_000
 """The cost above which a check counts as slow, which is about 1 ms."""
+LOAD_STEPS: Final = 6
+"""The steps of compiling that one attempt to load a schema takes. Without large patterns, it needs three."""
 _WIDE_CLASS: Final = re.compile(r"\\[pPSWDuUx]|-[^\x00-\x7f]|\[\^")
 _SHORTEN: Final = r"instead of a count such as \p{L}{1,200}, write \p{L}+ and maxLength"
 _REPLACE: Final = ". This is the stored schema: replace it with `holdfast device schema -n NAMESPACE --file`"
@@ -201,6 +204,21 @@ async def check_new(text: str, pause: Pause) -> None:
     await (rules := _Rules(text, is_new=True)).finish(pause)
     if rules.fault:
         raise rules.fault
+
+
+def check_loaded(text: str) -> None:
+    """Validates a schema from a dump, by the rules for stored ones. Raises INVALID.
+
+    It cannot wait, so it raises BUSY if the schema takes long to compile. The next call continues.
+    """
+    rules = _stored(text)
+    for _ in range(LOAD_STEPS):
+        if not rules.is_ready:
+            rules.advance()
+    if not rules.is_ready:
+        raise error_of(Reason.BUSY, "the schema is being compiled", retry_after_ms=10)
+    if fault := rules.fault:
+        raise invalid(fault.field, fault.message.removeprefix(f"{fault.field}: "))
 
 
 async def prepare(text: str, pause: Pause) -> None:

@@ -2,7 +2,7 @@
 
 import holdfast
 import pytest
-from holdfast._shared.documents.store import DELETED_PREFIX
+from holdfast._shared.documents.store import BRIDGE_KEY, DELETED_PREFIX, SCHEMA_KEY
 from holdfast.testing import FakeBlockingClient
 from holdfast.v1 import devices_pb2 as pb
 
@@ -43,7 +43,7 @@ def test_a_deletion_leaves_no_key_in_a_namespace_without_a_bridge(client):
     assert [*client.scan()] == []
 
 
-def test_with_a_bridge_a_version_goes_on_for_two_days_after_a_deletion(client):
+def test_a_version_goes_on_after_a_deletion(client):
     """Whichever call creates the next document. An import of the deleted one keeps its version."""
     devices = client.devices
     client.put(DELETED_PREFIX, b"")
@@ -61,7 +61,7 @@ def test_with_a_bridge_a_version_goes_on_for_two_days_after_a_deletion(client):
         assert devices.get("d").version == version
     devices.delete("d")
     client.advance(48 * 3600_000)
-    assert devices.sync("d").version == 1
+    assert devices.sync("d").version == 44
 
 
 def test_a_device_that_reports_a_value_in_place_of_an_object_has_drifted(client):
@@ -207,3 +207,26 @@ def test_a_setting_that_a_double_would_round_is_refused_but_a_report_is_not(clie
 def test_a_double_may_be_printed_at_any_length(client, number):
     call(client, "Update", desired=f'{{"a": {number}, "b": "0.12345678901234567891"}}')
     assert client.devices.get_desired("d")["a"] == float(number)
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        *((SCHEMA_KEY, it) for it in (b"", b"x", b"[]", b'{"type":5}', b'{"a":"\xff"}', b'{"properties":1}')),
+        (SCHEMA_KEY, b'{"$ref": "#"}'),
+        (DELETED_PREFIX, b"x"),
+        (DELETED_PREFIX + b"d", b"9999999999"),
+        (BRIDGE_KEY, b"for ever and ever"),
+    ],
+)
+def test_a_reserved_key_takes_no_junk(client, key, value):
+    with pytest.raises(holdfast.InvalidError, match="is reserved for devices"):
+        client.put(key, value)
+    assert client.devices.update("d", {"a": 1}).version == 1
+
+
+def test_a_put_destroys_no_document(client):
+    client.devices.update("d", {"a": 1})
+    with pytest.raises(holdfast.HoldfastError, match="holds a device's document"):
+        client.put("d", "x")
+    assert client.devices.get_desired("d") == {"a": 1}

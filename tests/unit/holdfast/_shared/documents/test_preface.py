@@ -33,6 +33,7 @@ def test_it_equals_the_parsed_response_after_any_writes(seed):
             document.set_row_version(rng.choice([0, 2**64 - 1]), is_in_table=True)
         if rng.random() < 0.1:
             document.record_contact()
+        document.record.is_partial = rng.random() < 0.3
         revision += rng.choice([1, 2**33])
         value = ending_with(document.encoded(), revision)
 

@@ -37,11 +37,13 @@ public final class Devices {
      * @param json an object
      * @param revision of its last change; 0: there was none
      * @param point where a watch continues after this state
+     * @param isPartial whether desired settings were never given as a whole, by a replacement, a row or an import. The
+     *     device or your database may then have others, so a missing field does not count as deleted.
      */
-    public record Content(String json, long revision, String point) {
+    public record Content(String json, long revision, String point, boolean isPartial) {
         private static Content of(DeviceSection section) {
             var json = jsonObject(section.getJson());
-            return new Content(json, section.getRevision(), section.getPoint());
+            return new Content(json, section.getRevision(), section.getPoint(), section.getPartial());
         }
     }
 

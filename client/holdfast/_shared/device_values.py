@@ -1,0 +1,47 @@
+"""Recognises the values that are device documents (device_record.proto).
+
+Shards apply log entries by these functions, so their results must not change for any value.
+"""
+
+from __future__ import annotations
+
+import zlib
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from holdfast._shared.device_prefixes import DEFLATED, PLAIN
+from holdfast.v1.device_record_pb2 import DeviceRecord
+
+DEFLATE_BYTES: Final = range(256, 4097)
+"""Records of these sizes are compressed, because `reported` mostly repeats `desired`.
+
+Larger ones are not: a node estimates its work from the stored size.
+"""
+PREFIXES: Final = (PLAIN, DEFLATED)
+WOULD_DESTROY: Final = (
+    "the key holds a device's document, which this value would destroy: change it with `holdfast device set`"
+    " or Devices.Update, or delete the device first"
+)
+
+
+def unpacked(value: bytes) -> bytes:
+    """Returns the encoded DeviceRecord in a key's value. Raises DecodeError or zlib.error."""
+    data = value[len(PLAIN) :]
+    if value.startswith(DEFLATED):
+        unpacker = zlib.decompressobj(-12)
+        data = unpacker.decompress(data, DEFLATE_BYTES.stop)
+        if not unpacker.eof:
+            raise DecodeError
+    return data
+
+
+def record_in(value: bytes) -> DeviceRecord | None:
+    """Returns the record in a key's value, or None if the value is not a document."""
+    if not value.startswith(PREFIXES):
+        return None
+    try:
+        record = DeviceRecord.FromString(unpacked(value))
+    except (DecodeError, zlib.error):
+        return None
+    return record if record.created_ms else None
