@@ -189,7 +189,7 @@ def test_calls_of_devices_and_items_of_jobs_count_once(site):
     )
     command(site.green, "namespace create copied --replicas 1")
     command(site.blue, f"mirror create copied --from {site.green.endpoints} --destination green")
-    command(site.blue, "write-behind create rows -n fleet --devices --table devices --create-table")
+    command(site.blue, "write-behind create rows -n fleet --devices --table devices --create-table --no-copy")
     command(site.blue, "consumer create audit -n fleet")
     with site.client("fleet") as client:
         for number in range(DEVICES):

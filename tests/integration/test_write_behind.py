@@ -229,6 +229,27 @@ def test_a_command_that_fails_leaves_no_job_and_a_table_has_one(site):
     assert site.sql("SELECT * FROM single") == [("k", "v")]
 
 
+def test_a_new_job_skips_existing_keys_only_if_it_is_told_to(site):
+    """Also if the command does not wait for the worker."""
+    with site.client("filled") as client:
+        client.put_many({f"{name}/old": "1" for name in ("copied", "skipped", "later")})
+        create = "write-behind create {0} -n filled --prefix {0}/ --table filled_{0} --create-table"
+        assert "--no-copy" in str(site.run(create.format("copied"), ERROR))
+        assert client.changes.list() == []
+
+        site.run(create.format("copied") + " --copy")
+        site.run(create.format("skipped") + " --no-copy")
+        site.run(create.format("later") + " --no-wait")
+        site.await_problem("filled/later", "stopped", "resolve filled/later --trust cache")
+        site.run("write-behind resolve filled/later --trust cache")
+        for name in ("copied", "skipped", "later"):
+            stored(client, f"{name}/new", "2")
+    rows = {
+        name: sorted(site.sql(f"SELECT key FROM filled_{name}")) for name in ("copied", "skipped", "later")
+    }
+    assert rows == {"copied": [("new",), ("old",)], "skipped": [("new",)], "later": [("new",), ("old",)]}
+
+
 def test_a_command_that_fails_keeps_a_queue_that_it_has_found(site):
     """As after a recovery that has lost the job. The next one stores those writes."""
     with site.client("kept") as client:

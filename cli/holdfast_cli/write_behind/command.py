@@ -126,7 +126,10 @@ def register(root: click.Group) -> None:
     is_flag=True,
     help="Create the table if it is missing. Columns are text unless written as COLUMN:TYPE.",
 )
-@click.option("--copy", is_flag=True, help="Also store the keys that already exist.")
+@click.option(
+    "--copy/--no-copy", default=None,
+    help="Also store the keys that already exist, or only later writes. Required if there are such keys.",
+)  # fmt: skip
 @click.option(
     "--accept", "accepts", metavar="RISK", multiple=True,
     help="Accept a risk that a refusal names. May be repeated.",

@@ -44,7 +44,7 @@ class CreateOptions:
     devices: bool
     update_only: bool
     create_table: bool
-    copy: bool
+    copy: bool | None
     accepts: tuple[str, ...]
     take_over: bool
     replace: bool

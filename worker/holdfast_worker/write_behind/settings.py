@@ -54,6 +54,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             is right.
         is_new: Whether this is the job's first term.
         begins_empty: Whether the prefix had no keys when the term began.
+        may_skip: Whether the first term may begin without the keys that exist: there are none, or its creator
+            has said so. 0.7.0 did not ask, so its jobs may.
         takes_over: Whether the term may begin although the table belongs to a job of another cluster.
         may_be_clone: Whether the job comes from a backup, so that its original may still exist.
         past: If set, the term begins with a comparison of keys and rows. A first term decides that from the
@@ -72,6 +74,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     term: str = msgspec.field(default_factory=new_term)
     is_new: bool = False
     begins_empty: bool = False
+    may_skip: bool = True
     takes_over: bool = False
     may_be_clone: bool = False
     past: Past | None = None

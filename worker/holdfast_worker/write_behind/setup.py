@@ -35,7 +35,7 @@ class Request:
     """The options for creating or replacing a write-behind job.
 
     Attributes:
-        copy: Whether to store the existing keys too.
+        copy: Whether to store the existing keys too. With None, the job is refused if there are any.
         queue_bytes: The queue's size, or None for the previous or default size.
         waits: Whether to wait until a worker has tried the job.
         takes_over: Whether to take the table from a job of another cluster.
@@ -43,7 +43,7 @@ class Request:
 
     mapping: Mapping
     prefix: bytes
-    copy: bool
+    copy: bool | None
     creates_table: bool
     queue_bytes: int | None
     waits: bool
@@ -59,7 +59,7 @@ async def create(tracker: Tracker, job: Job, request: Request) -> Entry:
     await _check(tracker, job, request)
     name = f"{KIND}.{job.name if len(KIND + job.name) < CONSUMER_NAME_MAX else job.id}"
     old = await _consumer(client, name)  # left by a lost job; it may still hold writes
-    copies = request.copy or bool(old and old.copies)
+    copies = bool(request.copy or (old and old.copies))
     consumer = await client.changes.create(
         name, prefix=request.prefix, stores=True, copies=copies, bytes_max=request.queue_bytes
     )
@@ -71,7 +71,8 @@ async def create(tracker: Tracker, job: Job, request: Request) -> Entry:
     )  # fmt: skip
     try:
         existing = [each async for each in client.scan(prefix=request.prefix, limit=1, keys_only=True)]
-        settings = msgspec.structs.replace(settings, begins_empty=not existing)
+        may_skip = request.copy is not None or not (existing and await _has_rows(client, request))
+        settings = msgspec.structs.replace(settings, begins_empty=not existing, may_skip=may_skip)
         entry = await jobs.create(job, consumer=name, settings=_plain(settings), format=FORMAT)
     except HoldfastError as error:
         advice = f"Run the command again, or `holdfast consumer drop {name} -n {job.namespace}`"
@@ -84,6 +85,14 @@ async def create(tracker: Tracker, job: Job, request: Request) -> Entry:
                 await client.changes.drop(name, discard=True)
             raise ProcedureError(f"{await tracker.problem_of(entry)}. No job was created")
     return entry
+
+
+async def _has_rows(client: Client, request: Request) -> bool:
+    """Returns whether a key at the prefix would get a row, which a fleet's schema or tombstone would not."""
+    async for each in client.scan(prefix=request.prefix, keys_only=True):
+        if not (request.mapping.devices and each.key.startswith(b"\xff")):
+            return True
+    return False
 
 
 async def _check(tracker: Tracker, job: Job, request: Request) -> None:
@@ -111,6 +120,7 @@ async def replace(tracker: Tracker, job: Job, destination: str, request: Request
     settings = msgspec.structs.replace(
         settings, mapping=request.mapping, creates_table=request.creates_table,
         queue_bytes=request.queue_bytes or settings.queue_bytes, takes_over=request.takes_over,
+        may_skip=settings.may_skip or request.copy is False,
     )  # fmt: skip
     entry = await tracker.jobs.change(job, settings=_plain(settings), destination=destination, format=FORMAT)
     return await tracker.restarted(job) if request.waits else entry

@@ -85,6 +85,8 @@ class Claim:
             self._check_continuity(seen)
         elif seen is not None and seen.term != settings.term:
             await self._check_is_free(seen)
+        if self.state.term != settings.term:
+            self._check_skips_nothing(seen)
         await check()
         around = self._table.neighbours
         self._table.position_row.notes = Notes(
@@ -94,7 +96,7 @@ class Claim:
         await self._storing.call(partial(self._table.claim, seen, job.path, settings.term))
         before = self._table.position_row.notes.reach
         if self.state.term != settings.term:
-            await self._begin_term(seen, before)
+            await self._begin_term(seen)
         elif before.term == settings.term:
             self._reach, self._lacked = before, before.lacks
         if self.state.compares:
@@ -168,13 +170,32 @@ class Claim:
 
     # ---- which side is newer ----
 
-    async def _begin_term(self, seen: Position | None, before: Reach) -> None:
+    def _begins_by_comparing(self, seen: Position | None) -> bool:
         settings = self._settings
-        compares = settings.past is not None
-        if settings.is_new:
-            has_past = compares or settings.copy != "none" or bool(self._promoted_from)
-            compares = has_past and seen is not None and not self._is_own(before)
-            compares &= self._table.position > 0 or bool(before.term)
+        if not settings.is_new:
+            return settings.past is not None
+        has_past = settings.past is not None or settings.copy != "none" or bool(self._promoted_from)
+        if not has_past or seen is None or self._is_own(seen.notes.reach):
+            return False
+        return seen.position > 0 or bool(seen.notes.reach.term)
+
+    def _check_skips_nothing(self, seen: Position | None) -> None:
+        """Raises StoppedError if a new job would leave out the keys that exist, and nobody has said so.
+
+        A job that inherits a queue continues an earlier one, for which that was decided.
+        """
+        settings, path = self._settings, self._run.job.path
+        if not settings.is_new or settings.may_skip or settings.past or self._begins_by_comparing(seen):
+            return
+        raise StoppedError(
+            f"there are keys at {bytes_text(settings.prefix_bytes)!r} already, which table {self._label} may"
+            " lack. Create the job with --copy to store them, or with --no-copy to store only later writes."
+            f" If the job exists, run `holdfast write-behind resolve {path} --trust cache` to store them, or"
+            " `--trust both` not to"
+        )
+
+    async def _begin_term(self, seen: Position | None) -> None:
+        settings, compares = self._settings, self._begins_by_comparing(seen)
         if settings.copy == "overwrite" and not compares:
             await self._copy_again()  # only now: a worker of the term before would skip the copy
         self.state = State(
