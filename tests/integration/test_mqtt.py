@@ -494,6 +494,20 @@ def test_create_refuses_what_cannot_work(cluster):
     assert [job["name"] for job in cluster.run("job list")["jobs"] if job["kind"] == "mqtt"] == ["mqtt"]
 
 
+def test_a_broker_serves_neither_another_namespace_nor_a_second_bridge_on_its_topics(cluster):
+    """The worker refuses the second also if no command has created it."""
+    cluster.run("namespace create meters --noevict")
+    assert "no worker can run it" in str(cluster.run("mqtt create -n meters", 3))
+
+    twin = {"namespace": "fleet", "name": "twin", "kind": "mqtt", "destination": "default", "id": "1"}
+    with cluster.connect(cluster.token, namespace="holdfast.jobs") as jobs:
+        jobs.put("v1/jobs/fleet/twin", json.dumps(twin | {"created_ms": 0}))
+    eventually(lambda: cluster.run("job show fleet/twin")["phase"] == "stopped", "the twin has stopped")
+    assert "serves these topics" in cluster.run("job show fleet/twin")["problem"]
+    cluster.run("job delete fleet/twin")
+    cluster.run("namespace delete meters --confirm meters")
+
+
 def test_a_broker_that_was_killed_loses_no_delta(broker, devices):
     """It has forgotten all subscriptions, and the device returns later than the bridge."""
     broker.stop(kill=True)

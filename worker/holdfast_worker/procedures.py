@@ -99,7 +99,9 @@ class Tracker:
             raise ObstacleError(f"job {job.path} already exists: {advice}")
         return existing.job if existing else None
 
-    async def check_can_run(self, job: Job) -> None:
+    async def check_can_run(
+        self, job: Job, advice: str = ". If its worker starts later, add --no-wait"
+    ) -> None:
         """Raises ObstacleError if workers run and none could take the job, whose queue would only fill."""
         clock = asyncio.get_running_loop().time
         deadline = clock() + (START_S / 3 if self._starts_worker() else NOTICE_S)
@@ -110,8 +112,7 @@ class Tracker:
             ):
                 return
             if clock() >= deadline:
-                advice = "If its worker starts later, add --no-wait"
-                raise ObstacleError(f"job {job.path}: {why}. {advice}; nothing was changed")
+                raise ObstacleError(f"job {job.path}: {why}{advice}; nothing was changed")
             await asyncio.sleep(POLL_S)
 
     async def settled(self, job: Job) -> Entry:

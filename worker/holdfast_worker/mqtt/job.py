@@ -20,8 +20,9 @@ from holdfast_worker.mqtt.notices import Notices
 from holdfast_worker.mqtt.presence import Presence
 from holdfast_worker.mqtt.requests import Requests
 from holdfast_worker.mqtt.revocations import Revocations
+from holdfast_worker.mqtt.setup import rivals
 from holdfast_worker.mqtt.topics import NOBODY, Settings
-from holdfast_worker.run import RetryError, Run
+from holdfast_worker.run import RetryError, Run, StoppedError
 
 WATCH_S: Final = 5.0
 """How long startup waits for a shard that is down."""
@@ -44,6 +45,7 @@ async def work(run: Run) -> None:
     """Runs one attempt of a bridge job, under the contract in run.py."""
     await run.client.devices.get_schema()  # fails unless the namespace can have devices
     await _check_home(run)
+    await _check_is_alone(run)
     gc.set_threshold(max(GC_OBJECTS, gc.get_threshold()[0]))
     try:
         # In Python 3.11.2, a TaskGroup that fails breaks all later timeouts of its task.
@@ -74,6 +76,17 @@ async def _check_home(run: Run) -> None:
             f"it began in an earlier namespace of the name {job.namespace}. To serve the devices of this one,"
             f" run `holdfast mqtt create {job.name} -n {job.namespace}` with --replace"
         )
+
+
+async def _check_is_alone(run: Run) -> None:
+    """Raises StoppedError if a running or an older bridge has the topics. The creator may not see that."""
+    job = run.job
+    for other in await rivals(Jobs(run.client), job):
+        if other.phase == "running" or (other.job.created_ms, other.job.path) < (job.created_ms, job.path):
+            raise StoppedError(
+                f"another bridge serves these topics at broker {job.destination}. Give this one another"
+                f" --prefix, or delete the other and run `holdfast job resume {job.path}`"
+            )
 
 
 class _Bridge:

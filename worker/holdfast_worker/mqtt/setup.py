@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.jobs.entries import Entry
+from holdfast._shared.jobs.matching import permits, why_unheld
 from holdfast._shared.jobs.records import Job
 
-from holdfast_worker.mqtt.topics import DEFAULT_PREFIX, KIND
+from holdfast_worker.mqtt.topics import DEFAULT_PREFIX
 from holdfast_worker.procedures import FAILING, ObstacleError, ProcedureError, Tracker
 
 
@@ -16,7 +18,10 @@ async def create(tracker: Tracker, job: Job, *, replace: bool) -> Entry:
     """
     await tracker.client_for(job).devices.get_schema()  # fails unless the namespace can have devices
     existing = await tracker.predecessor(job, replace=replace)
-    await _check_is_alone(tracker, job)
+    await _check_is_permitted(tracker, job)
+    if other := next(iter(await rivals(tracker.jobs, job)), None):  # or a working bridge would be stopped
+        advice = f"give another --prefix, or run `holdfast job delete {other.job.path}`"
+        raise ObstacleError(f"job {other.job.path} serves these topics at that broker: {advice}")
     home = await tracker.jobs.home_of(job.namespace)
     if existing:
         await tracker.jobs.change(existing, settings=job.settings, destination=job.destination, home=home)
@@ -28,13 +33,26 @@ async def create(tracker: Tracker, job: Job, *, replace: bool) -> Entry:
     return entry
 
 
-async def _check_is_alone(tracker: Tracker, job: Job) -> None:
-    """Raises ObstacleError if another bridge serves the same topics at this broker.
+async def _check_is_permitted(tracker: Tracker, job: Job) -> None:
+    """Raises ObstacleError if the workers that have the broker keep it from the job's namespace."""
+    workers = [each for each in await tracker.jobs.workers() if job.destination in each.destinations]
+    if workers and not any(permits(each.destinations[job.destination], job) for each in workers):
+        await tracker.check_can_run(job, advice="")
 
-    Both would respond, each from its own documents.
+
+async def rivals(jobs: Jobs, job: Job) -> list[Entry]:
+    """Returns the other bridges that serve the same topics at the job's broker, or may begin to.
+
+    Both would respond, each from its own documents, and each would store the reports of the other's devices.
     """
-    for other in (entry.job for entry in await tracker.jobs.entries() if entry.job.path != job.path):
-        place = other.kind, other.destination, other.settings.get("prefix", DEFAULT_PREFIX)
-        if place == (KIND, job.destination, job.settings["prefix"]):
-            advice = f"give another --prefix, or run `holdfast job delete {other.path}`"
-            raise ObstacleError(f"job {other.path} serves these topics at that broker: {advice}")
+
+    def place_of(each: Job) -> tuple[str, str, object]:
+        return each.kind, each.destination, each.settings.get("prefix", DEFAULT_PREFIX)
+
+    others = [each for each in await jobs.entries() if each.job.path != job.path and each.phase != "stopped"]
+    workers = await jobs.workers()
+    return [
+        each
+        for each in others
+        if place_of(each.job) == place_of(job) and not (workers and why_unheld(each.job, workers))
+    ]
