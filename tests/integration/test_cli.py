@@ -299,6 +299,15 @@ def test_load_fails_if_the_cluster_has_evicted_its_keys(holdfast: Holdfast) -> N
     assert (more["evicted"] > 0, more["missing"]) == (True, 0)
 
 
+def test_warm_fails_if_the_cluster_has_evicted_its_keys(holdfast: Holdfast) -> None:
+    holdfast("namespace", "create", "cramped", "--budget", "1MiB", "--eviction", "lru")
+    rows = [f"{number},{'x' * 10_000}\n" for number in range(203)]
+    words = "warm", "-n", "cramped", "--file", "-", "--rate", "100000"
+    done = holdfast(*words, stdin="".join(rows[:200]))
+    assert (done.status, "the cache lacks" in done.err) == (REFUSED, True)
+    assert holdfast(*words, stdin="".join(rows[200:])).status == OK
+
+
 # Whatever could be taken for markup: separators, quotes, line ends, blanks, names of columns, broken text.
 AWKWARD = (
     b"a", b"\n", b"\r\n", b"\t", b",", b";", b'"', b"\\", b" ", b"#", b"{", b"[", b"sep=", b"key", b"value",

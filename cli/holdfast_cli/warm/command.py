@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +12,7 @@ import click
 from holdfast_cli.bulk import pipeline as bulk
 from holdfast_cli.commands import (
     EXIT_ERROR,
+    EXIT_REFUSED,
     Options,
     cluster_options,
     namespace_option,
@@ -21,7 +24,7 @@ from holdfast_cli.data import evictions
 from holdfast_cli.data.client import open_client
 from holdfast_cli.files.opening import FileOptions
 from holdfast_cli.files.options import file_options
-from holdfast_cli.output import parse_bytes, print_json
+from holdfast_cli.output import count_text, parse_bytes, print_json
 from holdfast_cli.parameters import MILLISECONDS, TTL_MS
 from holdfast_cli.state_files import StateFile
 from holdfast_cli.warm import database, device_warming, row_warming, sources, warming
@@ -109,7 +112,7 @@ def warm(
     has a newer version. If the row is still older when the query runs again, it counts as bad.
 
     Bad rows are reported, and the others are stored. The exit code is 1 if there were bad rows, or no rows at
-    all.
+    all, and 3 if the namespace was full and has evicted some of the keys again.
     """
     _check_source([url, file, cluster], query, needs_ttl=not devices, has_ttl=bool(ttl_ms))
     file_settings, is_pipe = FileOptions(**how), str(file) == "-"
@@ -128,11 +131,13 @@ def warm(
     version = _version(file, file_settings) if file and state else None
     job = (url and url.rpartition("@")[2], query, version, cluster, from_namespace, prefix, namespace)
     pipeline = bulk.Pipeline(state, repr(job) + " devices" * devices, rate=rate)
-    work = warming.Warming(pipeline, ttl_ms or 0, stale_ms or 0)
+    work: warming.Warming
     if devices:
         work = device_warming.DeviceWarming(pipeline, rewinds=rewind)
     elif url:
         work = row_warming.RowWarming(pipeline, ttl_ms or 0, stale_ms or 0, rate)
+    else:
+        work = warming.Warming(pipeline, ttl_ms or 0, stale_ms or 0)
     start, size = parse_bytes(prefix), max(1, min(work.page_rows_max, rate // 20))
 
     def read(at: Any) -> sources.Pages:
@@ -145,21 +150,28 @@ def warm(
             source, size, at, work.mark if isinstance(work, row_warming.RowWarming) else None
         )
 
-    async def fill() -> None:
-        async with open_client(options, namespace) as client:
-            before = await evictions.eviction_counters(options, client)
-            with bulk.patient(client, options):
-                await work.run(client, read)
-            if evicted := evictions.evicted_between(
-                before, await evictions.eviction_counters(options, client)
-            ):
-                note(evictions.text_of(evicted, client.namespace))
-
     try:
-        run(fill(), writes=True, next_step="once that is fixed, run the same command again")
+        with closing(work):
+            filling = _fill(options, namespace, work, read)
+            missing = run(filling, writes=True, next_step="once that is fixed, run the same command again")
     finally:
         note(work.summary())
-    _report(options, work)
+    _report(options, work, missing)
+
+
+async def _fill(
+    options: Options, namespace: str, work: warming.Warming, read: Callable[[Any], sources.Pages]
+) -> int:
+    """Returns how many of the keys are gone again, if the cluster has evicted some meanwhile."""
+    async with open_client(options, namespace) as client:
+        before = await evictions.eviction_counters(options, client)
+        with bulk.patient(client, options):
+            await work.run(client, read)
+            evicted = evictions.evicted_between(before, await evictions.eviction_counters(options, client))
+            if not evicted:  # a key that is gone was invalidated
+                return 0
+            note(evictions.text_of(evicted, client.namespace))
+            return await work.count_missing(client)
 
 
 def _check_source(given: list[Any], query: str | None, *, needs_ttl: bool, has_ttl: bool) -> None:
@@ -170,9 +182,12 @@ def _check_source(given: list[Any], query: str | None, *, needs_ttl: bool, has_t
         raise click.UsageError("--database goes with --query" + " and --ttl" * needs_ttl)
 
 
-def _report(options: Options, work: warming.Warming) -> None:
+def _report(options: Options, work: warming.Warming, missing: int) -> None:
     if options.is_json:
         print_json(work.counts)
+    if missing:
+        note(f"the cache lacks {count_text(missing, 'key')} of this run")
+        click.get_current_context().exit(EXIT_REFUSED)
     if work.has_stored_nothing():
         why = "all rows are bad or have changed" if any(work.counts.values()) else "the source has no rows"
         note(f"nothing was stored: {why}")

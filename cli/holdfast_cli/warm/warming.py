@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tempfile
 import time
 from collections.abc import Callable
 from contextlib import aclosing
@@ -22,7 +23,8 @@ from holdfast.patterns._caching import caching
 
 from holdfast_cli.bulk.pipeline import Pipeline, all_of
 from holdfast_cli.commands import note
-from holdfast_cli.files.expiry import ttl_now_ms
+from holdfast_cli.data.written_keys import Written, WrittenKeys
+from holdfast_cli.files.expiry import now_ms, ttl_now_ms
 from holdfast_cli.files.rows import BadRow, Row
 from holdfast_cli.warm.sources import Pages
 
@@ -40,6 +42,15 @@ class Warming:
         self.counts = {"added": 0, "present": 0, "changed": 0, "bad": 0}
         self._pipeline, self._ttl_ms, self._stale_ms = pipeline, ttl_ms, stale_ms
         self._noted_at = time.monotonic()
+        self._added_file = tempfile.TemporaryFile()  # noqa: SIM115 - see `close`
+        self._added = WrittenKeys(self._added_file)
+
+    def close(self) -> None:
+        self._added_file.close()
+
+    async def count_missing(self, client: Client) -> int:
+        """Returns how many keys it has added or marked that are gone before their time."""
+        return self.counts["changed"] + await self._added.count_missing(client)
 
     def has_stored_nothing(self) -> bool:
         """Returns whether this run has neither added nor found a key, and did not resume an earlier run."""
@@ -68,16 +79,21 @@ class Warming:
         return await self._store_all(client, [row for row in page if isinstance(row, Row)])
 
     async def _store_all(self, client: Client, rows: list[Row]) -> bool:
-        await all_of(self._store(client, row) for row in rows)
+        added: Written = []
+        await all_of(self._store(client, row, added) for row in rows)
+        self._added.add(added)
         return True
 
-    async def _store(self, client: Client, row: Row) -> None:
+    async def _store(self, client: Client, row: Row, added: Written) -> None:
         ttl_ms = ttl_now_ms(row) or (
             self._ttl_ms and jittered(self._ttl_ms, row.key, JITTER) + self._stale_ms
         )
+        expires_ms = ttl_ms and now_ms() + ttl_ms
         try:
             outcome = await self._put(caching(client), row, ttl_ms)
             self.counts[outcome] += 1
+            if outcome == "added":
+                added.append((row.key, expires_ms))
         except (ConditionFailedError, UnknownOutcomeError) as error:
             if not error.revision:
                 raise

@@ -360,6 +360,15 @@ def test_a_row_without_settings_is_deleted_unless_it_has_a_label(console):
     ]  # fmt: skip
 
 
+@pytest.mark.parametrize("name", ["ownerPasswordHash", "APIKey", "wifi_psk", "pin2", "ssh_key", "token"])
+def test_the_refusal_leaves_out_a_column_that_looks_like_a_secret(console, name):
+    console.sql(f"CREATE TABLE lamps (id, row_version, key_beep, spin, {name})")
+
+    refusal = console.run("warm", "--devices", "--database", console.url, "--query", "SELECT * FROM lamps")
+
+    assert "'SELECT id, row_version, key_beep, spin FROM lamps'" in refusal.stderr
+
+
 def test_bad_rows_of_devices_do_not_stop_the_others(console):
     bad = "(2, NULL, '{}'), (3, -1, '{}'), (4, 1, NULL), (5, 1, '[]'), (6, 1, 7), (x'ff', 1, '{}')"
 
