@@ -387,7 +387,7 @@ def test_a_missing_trigger_is_reported_and_installed_only_when_told_to(table):
 @pytest.mark.parametrize("prefix", ["", "l1"])
 def test_an_emptied_namespace_is_filled_again_before_a_wait_returns(table, prefix):
     table.begin()
-    table.client.delete_range(prefix=prefix)
+    table.client.delete_range(prefix=prefix or None, all_keys=not prefix)
     assert table.levels() == FIRST
 
 
