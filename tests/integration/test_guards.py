@@ -563,12 +563,11 @@ def test_jobs_stay_with_a_namespace_that_becomes_a_mirror(node):
     assert node.run("rollout pause wifi -n shop")["state"] == "paused"
 
 
-def test_a_new_namespace_tells_of_rights_to_its_name(node):
-    """They stay, because the same owner may restore it or make it again."""
+def test_a_new_namespace_tells_which_rights_to_its_name_have_ended(node):
     node.cluster.user("tenant", "read -n shop")
     node.delete("shop")
 
-    assert "`holdfast role show tenant`" in node.create("shop").explanation
+    assert "is removed: role tenant (read)" in node.create("shop").explanation
 
 
 # ---- races ----
