@@ -394,14 +394,16 @@ def test_an_emptied_namespace_is_filled_again_before_a_wait_returns(table, prefi
 def test_a_comparison_counts_differences_and_writes_no_equal_document(table):
     table.begin()
     revision = table.client.get("l0").revision
-    table.client.delete("l1")
+    with pytest.raises(holdfast.InvalidError, match="delete its row instead"):
+        table.client.delete("l1")
+    table.client.put("l1", table.client.get("l0").value)
 
     assert "3 rows compared, 1 stored" in table("follow compare JOB").output
     assert (table.levels(), table.client.get("l0").revision) == (FIRST, revision)
 
     table.create("--devices --label site --replace --compare-every 0.2s")
-    table.client.delete("l2")
-    eventually(lambda: "l2" in table.stored(), "the next comparison")
+    table.client.put("l2", table.client.get("l0").value)
+    eventually(lambda: table.levels() == FIRST, "the next comparison")
 
 
 def test_a_paced_fill_lets_changes_pass_and_resumes(table):

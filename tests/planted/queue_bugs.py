@@ -129,11 +129,7 @@ QUEUE_BUGS = (
         "A cached value is accepted for a key whose write is set aside.",
         _RULE,
         "The database refuses a row, and `Cached` misses its key.",
-        (
-            Edit(
-                _CONSUMING, "if reason := queue.refusal_of(step.key):", "if reason := queue.refusal_of(b''):"
-            ),
-        ),
+        (Edit(_CONSUMING, "if queue.refusal_of(step.key):", "if queue.refusal_of(b''):"),),
     ),
     Bug(
         "transaction-hides-write",

@@ -70,8 +70,8 @@ def desired(result):
     return json.loads(result.get_device.document.desired.json)
 
 
-async def credential(access, name, permission, prefix=b"", device=""):
-    right = {"permission": f"PERMISSION_{permission}", "namespace": SPACE, "prefix": prefix}
+async def credential(access, name, permission, prefix=b"", device="", space=SPACE):
+    right = {"permission": f"PERMISSION_{permission}", "namespace": space, "prefix": prefix}
     await access.SetRole(access_pb2.SetRoleRequest(name=name, create=True, grant=[right]))
     await access.SetUser(access_pb2.SetUserRequest(name=name, create=True, grant=[name]))
     if device:

@@ -9,12 +9,14 @@ import pytest
 from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast._shared.documents.store import SCHEMA_KEY
 from holdfast.errors import Reason
-from holdfast.v1 import access_pb2, devices_pb2
+from holdfast.v1 import access_pb2, changes_pb2, devices_pb2
 from holdfast.v1.access_pb2_grpc import AccessStub
 from holdfast.v1.devices_pb2_grpc import DevicesStub
 
+from tests.virtual import consumers
 from tests.virtual.devices import SPACE, Stream, call, credential, fleet, update
 from tests.virtual.scenarios import with_cluster
+from tests.virtual.stubs import error_of
 
 pytestmark = pytest.mark.slow
 
@@ -123,3 +125,19 @@ async def test_settings_say_whether_they_are_partial(cluster):
     assert await is_partial()
     await devices.update("lamp", {"a": 1}, replace=True)
     assert not await is_partial()
+
+
+@pytest.mark.usefixtures("_permissions_without_tls")
+@with_cluster(1)
+async def test_only_a_reader_learns_why_the_database_has_refused_a_write(cluster):
+    await cluster.create(consumers.SPACE)
+    consumer, access = await consumers.consuming(cluster, stores=True), AccessStub(cluster.stubs(1).channel)
+    await consumer.put("row")
+    await consumer.confirm(await consumer.take(), refusals=[{"key": b"row", "reason": "row has SECRET"}])
+    users = {it: await credential(access, it.lower(), it, space=consumers.SPACE) for it in ("READ", "WRITE")}
+    await access.EnableAccess(access_pb2.EnableAccessRequest())
+
+    for permission, metadata in users.items():
+        request = changes_pb2.ChangesWaitRequest(namespace=consumers.SPACE, key=b"row")
+        refusal = await error_of(cluster.stubs(1).changes.Wait(request, metadata=metadata))
+        assert (refusal.reason, "SECRET" in refusal.message) == (Reason.NOT_STORED, permission == "READ")

@@ -201,9 +201,7 @@ def _hidden_write(consumer: Consumer, steps: tuple[Op, ...]) -> OpResult | None:
 def _refusal(space: QueuedKeyspace, queue: ChangeQueue, step: Op) -> OpResult | None:
     consumer = queue.consumer
     if consumer.stores and step.meaning == CACHED:
-        if queue.refusal_of(
-            step.key
-        ):  # the reason may quote the row, which the writer need not be able to read
+        if queue.refusal_of(step.key):  # its reason may quote a row that the writer cannot read
             state = f"consumer {consumer.name} has refused it. Wait for the key's write to learn why"
         elif queue.records.get(step.key) is not None:
             state = f"it waits for consumer {consumer.name}"

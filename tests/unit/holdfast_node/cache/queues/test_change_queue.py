@@ -73,7 +73,8 @@ def test_a_refused_value_outlives_its_key_a_snapshot_a_split_and_a_merge():
 
     assert shard.refused() == {b"a": b"v", b"z": b"v"}
     assert shard.take(is_set_aside=True).changes[0].revision == revision
-    assert "too long" in shard.put(b"a", meaning=CACHED).message
+    message = shard.put(b"a", meaning=CACHED).message
+    assert ("has refused it" in message, "too long" in message) == (True, False), "a reason may quote the row"
 
 
 def test_an_old_receipt_does_not_remove_what_was_refused_later():
