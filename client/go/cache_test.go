@@ -55,6 +55,16 @@ func TestALoaderThatAsksForItsOwnKeyFailsAndGivesUpItsClaim(t *testing.T) {
 	})
 }
 
+func TestAFormerPrimaryThatRefusesTheReadIsAMiss(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		cache := newTestCache(cluster.connect(1), false)
+		read := start(func() (int, error) { return cache.GetOrLoad(t.Context(), "k", loadOne) })
+		cluster.next().refuse(pb.Reason_REASON_READ_ONLY)
+		cluster.next().reply(&pb.LoadResponse{State: pb.LoadResponse_STATE_LOAD, Header: &pb.Header{Level: pb.Level_LEVEL_ANY}})
+		read.succeeds(t)
+	})
+}
+
 func TestAMirrorCannotVouchForARowOfWriteBehind(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
 		read := cluster.startMiss(t.Context(), newTestCache(cluster.connect(1), true), loadOne)

@@ -15,11 +15,14 @@ from contextlib import ExitStack, contextmanager
 from itertools import count, product
 from pathlib import Path
 
+import grpc
 import holdfast
 import pytest
 from click.testing import CliRunner
 from holdfast._admin.methods import Admin
 from holdfast.errors import HoldfastError, Reason
+from holdfast.v1.devices_pb2 import DevicesGetRequest
+from holdfast.v1.devices_pb2_grpc import DevicesStub
 from holdfast_cli.app import root
 from holdfast_worker.mirror.side import Role, Side
 
@@ -31,7 +34,7 @@ from tests.waiting import waiting_until
 
 pytestmark = pytest.mark.slow
 
-EMPTY = ("lost", "leased", "empty", "halfway", "second")
+EMPTY = ("lost", "leased", "empty", "halfway", "second", "lamps")
 REFUSED = 3
 
 
@@ -58,9 +61,9 @@ class Region:
     def client(self, namespace):
         return self.cluster.connect(self.cluster.token, namespace=namespace)
 
-    def content(self, namespace):
+    def content(self, namespace, level=None):
         with self.client(namespace) as client:
-            return {item.key: item.value for item in client.scan()}
+            return {item.key: item.value for item in client.scan(level=level)}
 
     def status(self, namespace):
         """Whatever the exit code is."""
@@ -246,13 +249,58 @@ def test_a_lost_region_is_fenced_when_it_returns_and_its_last_writes_are_saved(r
         "removed": (None, "overwritten", True),
         "newer": ("1", "overwritten", False),
     }
+    assert all(each["read_at_ms"] > stopped_ms for each in saved if each["value"]), (
+        "a load counts TTLs from it"
+    )
     assert eu("mirror promote lost --planned")[0]["lossless"]
     assert (
         eu.content("lost")
-        == us.content("lost")
+        == us.content("lost", holdfast.Level.ANY)
         == {b"same": b"1", b"both": b"us", b"removed": b"1", b"newer": b"us"}
     )
     assert (eu.is_read_only("lost"), us.is_read_only("lost")) == (False, True)
+
+
+def test_what_was_revoked_at_the_source_stays_out_after_a_failover(regions):
+    """The worker copies the first revocation, and the handover the one that came after the worker's end."""
+    eu, us = regions
+    key, devices = eu.home / "lamps.key", ("stolen", "leaked", "kept")
+    for region in regions:
+        region("namespace set lamps --noevict")
+        region.cluster.user("lamps", "device -n lamps")
+        tokens = {
+            name: region(f"token create lamps --key {key} --device {name}")["secret"] for name in devices
+        }
+    us.start_worker(eu)
+    us("mirror create lamps --from eu")
+
+    def admitted():
+        def is_admitted(name):
+            request = DevicesGetRequest(namespace="lamps", device=name)
+            try:
+                DevicesStub(channel).Get(request, metadata=[("authorization", f"Bearer {tokens[name]}")])
+            except grpc.RpcError as failure:
+                assert "was revoked" in failure.details(), failure  # noqa: PT017 - it may also succeed
+                return False
+            return True
+
+        with us.cluster.nodes[1].channel() as channel:
+            return set(filter(is_admitted, devices))
+
+    eu("certs revoke --device stolen")
+    eu("auth namespace lamps --audit-writes")
+    eventually(lambda: admitted() == {"leaked", "kept"}, "the revocation arrives")
+    eventually(lambda: us("auth status")["namespaces"], "the setting arrives")
+    assert [(row["name"], row["audit_writes"]) for row in us("auth status")["namespaces"]] == [
+        ("lamps", True)
+    ]
+    us.stop_worker()
+    eu(f"token revoke {tokens['leaked']}")
+    us("mirror promote lamps --planned")
+    assert admitted() == {"kept"}
+
+    us("certs unrevoke --device stolen")
+    assert admitted() == {"stolen", "kept"}
 
 
 def test_a_source_can_fence_itself_until_its_mirror_is_deleted(regions):

@@ -455,7 +455,7 @@ FURTHER = {
     "saver": TO_MONITOR | {"GetCatalog", "ReadShard", "RecordBackup", "GetReadSample"},
     "owner": {"SetNamespace", "DeleteNamespace", "GetNamespaceFigures", "GetReadSample"},
 }
-OF_MIRRORS = {"Follow", "Apply", "Status", "Promote", "SetSuccessor", "Renew"}
+OF_MIRRORS = {"Follow", "Apply", "Status", "Promote", "SetSuccessor", "Renew", "ReadAccess", "CopyAccess"}
 OF_ROLLOUTS = {method.name for method in rollouts_pb2.DESCRIPTOR.services_by_name["Rollouts"].methods}
 
 

@@ -110,7 +110,7 @@ FINDERS = {
             "test_a_shard_that_is_sealed_meanwhile_gives_no_value": ["get-ignores-seal"],
             "test_a_key_that_expires_meanwhile_is_absent_before_its_removal": ["get-shows-expired"],
             "test_a_key_that_becomes_overdue_meanwhile_waits_for_a_stamp": ["get-shows-overdue"],
-            "test_a_namespace_that_is_superseded_meanwhile_promises_nothing": ["get-ignores-mirror"],
+            "test_a_namespace_that_is_superseded_meanwhile_refuses_the_read": ["get-ignores-mirror"],
             "test_a_permission_that_is_revoked_meanwhile_gives_no_value": ["get-keeps-permission"],
             "test_a_new_limit_holds_for_the_next_get": [
                 "call-keeps-limits",

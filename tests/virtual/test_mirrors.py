@@ -277,6 +277,22 @@ async def test_a_source_that_may_have_a_successor_serves_only_the_level_any(clus
     assert (page.is_fenced, len(page.changes)) == (True, 2), "its queue can still be drained"
 
 
+@with_cluster(1)
+async def test_a_late_copy_of_revocations_undoes_nothing(cluster):
+    """Neither one that was read before another copy, nor one that comes after the promotion."""
+    pair, revoked = await pair_in(cluster), [{"key": "a" * 64}]
+    await pair.follow()
+    await pair.round()
+    before = (await pair.call("ReadAccess")).version
+    await pair.call("CopyAccess", if_version=before, revocations=revoked)
+
+    assert (await refusal(pair.call("CopyAccess", if_version=before))).field == "if_version"
+    await pair.call("Promote")
+    present = await pair.call("ReadAccess")
+    assert (await refusal(pair.call("CopyAccess", if_version=present.version))).field == "role"
+    assert [each.key for each in present.revocations] == ["a" * 64]
+
+
 @with_cluster()
 async def test_an_old_primary_ends_its_watches_and_starts_none(cluster):
     """A new snapshot would be called complete, and no change would ever follow it."""

@@ -24,6 +24,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import access_pb2 as pb
 
 from holdfast_node.access.audit import AuditLog
+from holdfast_node.access.mirrored import MirroredRevocations
 from holdfast_node.access.permissions import EVERYTHING, Grants
 from holdfast_node.access.table import NAMESPACE, RESTORE, TOKEN, AccessTable
 from holdfast_node.listeners import Listeners
@@ -109,6 +110,7 @@ class Authorizer:
     Attributes:
         enabled: Whether access control is on.
         revoked: The revoked certificates, which are refused even while access control is off.
+        mirrored: The revocations that mirrors have copied, which apply only to their namespaces.
         revoked_version: The latest table version that may have added a revocation, or 0 if none has.
         is_active: Whether operations need to consult the authorizer at all.
         heard_at: When the placement leader last confirmed the table, in monotonic seconds.
@@ -141,12 +143,14 @@ class Authorizer:
         self.table = table
         self.enabled = table.enabled
         before, self.revoked = self.revoked, table.revoked()
-        if not self.revoked.keys <= before.keys:
+        self.mirrored = MirroredRevocations(table)
+        if self.mirrored or not self.revoked.keys <= before.keys:
             self.revoked_version = table.version
         self.restore: Any = table.get(RESTORE)
         self._settings = {settings.name: settings for settings in table.each(NAMESPACE)}
         is_recording = any(s.audit_writes or s.keep_authors for s in self._settings.values())
-        self.is_active = self.enabled or is_recording or self.restore is not None or bool(self.revoked)
+        has_revocations = bool(self.revoked or self.mirrored)
+        self.is_active = self.enabled or is_recording or self.restore is not None or has_revocations
         self._identities: dict[Claim, Identity] = {}
         self._expiries: set[tuple[str, int]] | None = None
         self._notify()
@@ -235,9 +239,21 @@ class Authorizer:
         if identity is None or not identity.since <= system.wall() < identity.until:
             if len(self._identities) >= CACHED_IDENTITIES_MAX:
                 self._identities.clear()
-            identity = self._identities[claim] = self._checked(claim)
+            identity = self._identities[claim] = self._barred(claim, self._checked(claim))
         self._next_expiry = min(self._next_expiry, identity.until)
         return identity
+
+    def _barred(self, claim: Claim, identity: Identity) -> Identity:
+        """Takes from an identity the namespaces whose sources have revoked its credentials."""
+        grants = identity.grants
+        if not self.mirrored or grants is None or claim.name in (NODE, JOINING, LOCAL):
+            return identity
+        others = [revocation_key(grants.device)] if grants.is_device and not grants.is_admin else []
+        token = self.table.get(TOKEN, claim.token_id) if self.enabled else None
+        if token is not None and token.signs:
+            others += token.sha256.hex(), revocation_key(claim.device, token.id)
+        namespaces = self.mirrored.barring(claim.keys.split(","), others)
+        return identity._replace(grants=grants.without(namespaces)) if namespaces else identity
 
     def _checked(self, claim: Claim) -> Identity:
         identity = self._by_token(claim) if claim.token_id else self._by_name(claim.name, claim.device)

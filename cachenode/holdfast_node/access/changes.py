@@ -423,11 +423,12 @@ class Change:
         self.revoke(key, name, user=user, host=host, issued_before_ms=before_ms)
 
     def unrevoke_certificate(self, request: pb.UnrevokeCertificateRequest) -> dict[str, Any]:
-        revocation = self._table.get(REVOKED, _checked_key(request.key))
-        if revocation is None:
+        key = _checked_key(request.key)
+        rows = [row for row in (REVOKED + key, t.mirrored_row(key)) if row in self._table.rows]
+        if not rows:
             raise _invalid("key", f"{request.key} is not revoked; `holdfast certs revoked` shows all")
-        self.rows[REVOKED + revocation.key] = b""
-        return {"revocation": revocation}
+        self.rows |= dict.fromkeys(rows, b"")
+        return {"revocation": pb.Revocation.FromString(self._table.rows[rows[0]])}
 
 
 def revocation_of(request: pb.RevokeCertificateRequest) -> pb.Revocation:

@@ -9,6 +9,7 @@ jobs. No role can grant that to anyone else.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from copy import copy
 from typing import NamedTuple
 
 from holdfast._shared.job_keys import JOBS_NAMESPACE, PARTS, WORKERS
@@ -107,15 +108,17 @@ class Grants:
 
     Attributes:
         device: The device whose document the DEVICE permission gives access to.
+        barred: The namespaces that the caller may not use, whatever its permissions are.
     """
 
-    __slots__ = ("_by_namespace", "device", "is_admin", "may_monitor", "permissions")
+    __slots__ = ("_by_namespace", "barred", "device", "is_admin", "may_monitor", "permissions")
 
     def __init__(self, name: str, permissions: Iterable[pb.Right]) -> None:
         self.permissions = [
             (r.permission, r.namespace, r.prefix.replace(CALLER, name.encode())) for r in permissions
         ]
         self.device = name
+        self.barred = frozenset[str]()
         self.is_admin = (ADMIN, ALL, b"") in self.permissions
         self.may_monitor = self.is_admin or (MONITOR, ALL, b"") in self.permissions
         self._by_namespace = {
@@ -123,6 +126,15 @@ class Grants:
             for namespace in {ALL, *(namespace for _, namespace, _ in self.permissions)}
         }
         self._by_namespace[JOBS_NAMESPACE] = self._to_jobs()
+
+    def without(self, namespaces: frozenset[str]) -> Grants:
+        """Returns a copy that gives no access to these namespaces."""
+        other = copy(self)
+        other.barred = namespaces
+        other.permissions = [each for each in self.permissions if each[1] not in namespaces]
+        other._by_namespace = self._by_namespace | dict.fromkeys(namespaces, KeyPermissions())
+        other._by_namespace[JOBS_NAMESPACE] = other._to_jobs()
+        return other
 
     def _to_jobs(self) -> KeyPermissions:
         if self.is_admin:
@@ -145,6 +157,8 @@ class Grants:
         return self._by_namespace.get(namespace) or self._by_namespace[ALL]
 
     def administers(self, namespace: str) -> bool:
+        if namespace in self.barred:
+            return False
         return self.is_admin or (namespace != JOBS_NAMESPACE and (ADMIN, namespace, b"") in self.permissions)
 
     def consumes(self, namespace: str) -> bool:
@@ -164,7 +178,7 @@ class Grants:
             ALL,
             b"",
         ) in self.permissions
-        return is_granted and namespace != JOBS_NAMESPACE
+        return is_granted and namespace != JOBS_NAMESPACE and namespace not in self.barred
 
     def may_count(self, namespace: str) -> bool:
         """Returns whether the caller may see the sizes and rates of the namespace and its queues."""

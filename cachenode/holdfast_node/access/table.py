@@ -3,6 +3,7 @@
     enabled          present while access control is on
     user/NAME  role/NAME  token/ID  namespace/NAME      the messages of access.proto
     revoked/KEY      holdfast.v1.Revocation
+    revoked/KEY/mirrored   the same, for the namespaces that it names (mirrored.py)
     deleted/NAME     the `home` of a deleted namespace that roles or settings still name, in decimal
     restore          holdfast.v1.Restore: the namespaces that are closed to clients
     restored         the id of the last restore that has ended, and how
@@ -51,6 +52,11 @@ Rows = Mapping[str, bytes]
 """Encoded rows by key. In a change, an empty value deletes its row."""
 
 
+def mirrored_row(key: str) -> str:
+    """Returns the name of the row that holds the mirrors' copy of a revocation."""
+    return f"{REVOKED}{key}/mirrored"
+
+
 def awaiting_restore(*, founder_only: bool) -> Rows:
     """Returns the rows that keep a new cluster closed until a backup is restored.
 
@@ -92,7 +98,8 @@ class AccessTable(NamedTuple):
         return ENABLED in self.rows
 
     def revoked(self) -> Revoked:
-        return Revoked(self.each(REVOKED))
+        """Returns the revocations that apply to the whole cluster."""
+        return Revoked(each for each in self.each(REVOKED) if not each.namespaces)
 
     def get(self, kind: str, name: str = "") -> Any:
         """Returns the decoded row, or None if there is no such row."""

@@ -80,7 +80,7 @@ class RoleCalls:
 
     def _steps(self, leading: Leading, space: Namespace) -> Steps:
         def unchanged() -> Mirror:
-            if (mirror := _require_namespace(leading, space.name).mirror) != space.mirror:
+            if (mirror := require_namespace(leading, space.name).mirror) != space.mirror:
                 raise wrong_role(space.name, mirror, ": another call has just changed that")
             return mirror
 
@@ -102,7 +102,7 @@ class RoleCalls:
         return await self._steps(leading, space).everywhere(cache_pb2.MirrorStep())
 
     async def _status(self, leading: Leading, request: Any) -> pb.MirrorsStatusResponse:
-        space = _require_namespace(leading, namespace_of(request))
+        space = require_namespace(leading, namespace_of(request))
         results = await self._survey(leading, space)
         return pb.MirrorsStatusResponse(
             mirror=space.mirror.message(),
@@ -115,7 +115,7 @@ class RoleCalls:
         return pb.MirrorsFollowResponse(mirror=(await self._status(leading, request)).mirror)
 
     async def _become_mirror(self, leading: Leading, request: pb.MirrorsFollowRequest) -> None:
-        before = _require_namespace(leading, namespace_of(request))
+        before = require_namespace(leading, namespace_of(request))
         wanted = Mirror(Role.FOLLOWING, _checked_peer(request.peer), request.incarnation, request.consumer_id)
         self._check_source(before, request)
         if before.mirror._replace(peer=wanted.peer) == wanted:
@@ -180,7 +180,7 @@ class RoleCalls:
     async def _promote(
         self, leading: Leading, request: pb.MirrorsPromoteRequest
     ) -> pb.MirrorsPromoteResponse:
-        space, call = _require_namespace(leading, namespace_of(request)), leading.call
+        space, call = require_namespace(leading, namespace_of(request)), leading.call
         if request.wait_ms > 500 * (call.deadline - call.began):
             raise messages.invalid("wait_ms", f"is {request.wait_ms}, more than half of the call's time")
         if not space.mirror.consumer_id:
@@ -217,7 +217,7 @@ class RoleCalls:
     async def _set_successor(
         self, leading: Leading, request: pb.MirrorsSetSuccessorRequest
     ) -> pb.MirrorsSetSuccessorResponse:
-        space, silence_ms = _require_namespace(leading, namespace_of(request)), request.silence_ms
+        space, silence_ms = require_namespace(leading, namespace_of(request)), request.silence_ms
         if silence_ms and silence_ms not in SILENCE_MS:
             bounds = f"{SILENCE_MS.start}..{SILENCE_MS[-1]}"
             raise messages.invalid("silence_ms", f"must be 0 or {bounds}, not {silence_ms}")
@@ -243,7 +243,8 @@ class RoleCalls:
         return pb.MirrorsSetSuccessorResponse(mirror=mirror)
 
 
-def _require_namespace(leading: Leading, name: str) -> Namespace:
+def require_namespace(leading: Leading, name: str) -> Namespace:
+    """Returns the namespace, or raises UNKNOWN_NAMESPACE."""
     if (space := leading.state.namespaces.get(name)) is None:
         raise convert.refusal(namespaces.unknown_namespace(leading.state, name))
     return space

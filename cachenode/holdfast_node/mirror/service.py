@@ -1,4 +1,4 @@
-"""Serves Mirrors.Apply and Mirrors.Renew on any node. roles.py has the service's other methods."""
+"""Serves Mirrors.Apply and Mirrors.Renew on any node. roles.py and access.py have the other methods."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from holdfast.v1 import mirrors_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.cache.policy import Mirror, Role
+from holdfast_node.mirror.access import AccessCalls
 from holdfast_node.mirror.roles import RoleCalls, namespace_of, wrong_role
 from holdfast_node.mirror.steps import Steps
 from holdfast_node.node.node import NodeCore
@@ -22,7 +23,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.rpc.cache.shard_calls import PAUSE_S
-from holdfast_node.rpc.placement.leader import LeaderCalls
+from holdfast_node.rpc.placement.access_service import AccessWriter
 
 ROLE_CHANGE_WAIT_S: Final = 1.0
 """How long this node may take to learn of a change of role."""
@@ -31,14 +32,15 @@ Step = cache_pb2.MirrorStep
 
 
 class MirrorsService:
-    def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway, leader: LeaderCalls) -> None:
+    def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway, writer: AccessWriter) -> None:
         self._context, self._core, self._gateway = context, core, gateway
-        self._roles = RoleCalls(context, gateway, leader)
+        self._roles = RoleCalls(context, gateway, writer.leader)
+        self._access = AccessCalls(writer)
 
     def methods(self) -> list[Method]:
         """Returns the gRPC methods of the Mirrors service."""
         own: dict[str, Handler] = {"Apply": self._apply, "Renew": self._renew}
-        return methods_of(pb, "Mirrors", self._roles.handlers() | own)
+        return methods_of(pb, "Mirrors", self._roles.handlers() | self._access.handlers() | own)
 
     async def _apply(self, request: pb.MirrorsApplyRequest, call: Call) -> pb.MirrorsApplyResponse:
         page, start = request.page, getattr(request, "from")

@@ -556,7 +556,7 @@ class NodeParts:
             *self._cache.methods(),
             *self._loading.methods(),
             *ChangesService(context, queues, self._queue_waits).methods(),
-            *MirrorsService(context, self._core, self._gateway, leader).methods(),
+            *MirrorsService(context, self._core, self._gateway, access).methods(),
             *WatchService(context, self._forwarder).methods(),
             *placement.methods(),
             *cordons.methods(),

@@ -286,6 +286,9 @@ class Caller:
         """Records in the audit log that a known caller was denied, and returns the error."""
         who = f"device {self.device!r}" if self.device else f"user {self.name}"
         message = f"{who} may not {what}: ask an administrator; `holdfast auth whoami` shows your permissions"
+        grants = self._authorizer.identify(self.claim).grants
+        if grants is not None and fields.get("namespace") in grants.barred:
+            message = f"{who} may not {what}: its credential was revoked at the namespace's source"
         return self._refused(Reason.PERMISSION_DENIED, message, fields)
 
     def refused_certificate(self, fields: dict[str, Any]) -> HoldfastError:

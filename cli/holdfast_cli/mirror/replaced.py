@@ -19,6 +19,7 @@ from holdfast_raft.platform import operating_system
 from holdfast_worker.mirror.side import Side
 
 from holdfast_cli.commands import CommandError, note
+from holdfast_cli.files.json_rows import READ_AT
 from holdfast_cli.output import bytes_field, count_text, json_line
 from holdfast_cli.progress_display import ProgressDisplay
 
@@ -140,18 +141,20 @@ class _Comparison:
             keys = deleted[first : first + 1000]
             for key, theirs in zip(keys, await self._source.client.get_many(keys), strict=True):
                 if theirs:
-                    self._write(key, None, 0, "overwritten")
+                    self._write(key, None, {"ttl_ms": 0}, "overwritten")
 
     async def _compare(self, items: list[Item]) -> None:
+        read_at_ms = time.time_ns() // 1_000_000
         readings = await self._source.client.get_many([item.key for item in items])
         for item, theirs in zip(items, readings, strict=True):
             if theirs.value != item.value:
-                self._write(item.key, item.value, item.ttl_ms, "overwritten" if theirs else "deleted")
+                lifetime = {"ttl_ms": item.ttl_ms, READ_AT: read_at_ms}
+                self._write(item.key, item.value, lifetime, "overwritten" if theirs else "deleted")
 
-    def _write(self, key: bytes, value: bytes | None, ttl_ms: int, fate: str) -> None:
+    def _write(self, key: bytes, value: bytes | None, lifetime: dict[str, int], fate: str) -> None:
         is_unmirrored = self._queued is None or key in self._queued
         self.counts.update({fate: 1, "unmirrored": int(is_unmirrored)})
-        fields = {**bytes_field("key", key), **bytes_field("value", value), "ttl_ms": ttl_ms}
+        fields = {**bytes_field("key", key), **bytes_field("value", value), **lifetime}
         self._file.write(json_line({**fields, "fate": fate, "unmirrored": is_unmirrored}) + "\n")
 
 

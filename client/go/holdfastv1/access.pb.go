@@ -411,8 +411,10 @@ type Revocation struct {
 	Host string `protobuf:"bytes,6,opt,name=host,proto3" json:"host,omitempty"`
 	// With `user` or `host`, the time from which newly issued certificates are accepted, in ms since 1970.
 	IssuedBeforeMs uint64 `protobuf:"varint,7,opt,name=issued_before_ms,json=issuedBeforeMs,proto3" json:"issued_before_ms,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// If set, these mirrors have copied the revocation from their source, and it denies only the use of these namespaces.
+	Namespaces    []string `protobuf:"bytes,8,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Revocation) Reset() {
@@ -492,6 +494,13 @@ func (x *Revocation) GetIssuedBeforeMs() uint64 {
 		return x.IssuedBeforeMs
 	}
 	return 0
+}
+
+func (x *Revocation) GetNamespaces() []string {
+	if x != nil {
+		return x.Namespaces
+	}
+	return nil
 }
 
 // The details of a certificate that a revocation stores.
@@ -2730,7 +2739,7 @@ const file_holdfast_v1_access_proto_rawDesc = "" +
 	"\x06device\x18\a \x01(\tR\x06device\x12\x14\n" +
 	"\x05signs\x18\b \x01(\bR\x05signs\x12\x1f\n" +
 	"\vextended_ms\x18\t \x01(\x04R\n" +
-	"extendedMs\"\xfc\x01\n" +
+	"extendedMs\"\x9c\x02\n" +
 	"\n" +
 	"Revocation\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
@@ -2740,7 +2749,10 @@ const file_holdfast_v1_access_proto_rawDesc = "" +
 	"\fearlier_than\x18\x04 \x01(\v2\x1e.holdfast.v1.IssuedCertificateH\x00R\vearlierThan\x88\x01\x01\x12\x12\n" +
 	"\x04user\x18\x05 \x01(\tR\x04user\x12\x12\n" +
 	"\x04host\x18\x06 \x01(\tR\x04host\x12(\n" +
-	"\x10issued_before_ms\x18\a \x01(\x04R\x0eissuedBeforeMsB\x0f\n" +
+	"\x10issued_before_ms\x18\a \x01(\x04R\x0eissuedBeforeMs\x12\x1e\n" +
+	"\n" +
+	"namespaces\x18\b \x03(\tR\n" +
+	"namespacesB\x0f\n" +
 	"\r_earlier_than\"_\n" +
 	"\x11IssuedCertificate\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

@@ -781,11 +781,237 @@ func (*MirrorsRenewResponse) Descriptor() ([]byte, []int) {
 	return file_holdfast_v1_mirrors_proto_rawDescGZIP(), []int{11}
 }
 
+type MirrorsReadAccessRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The `version` of an earlier response, or 0. While the cluster still has that version, it sends nothing else.
+	KnownVersion  uint64 `protobuf:"varint,2,opt,name=known_version,json=knownVersion,proto3" json:"known_version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorsReadAccessRequest) Reset() {
+	*x = MirrorsReadAccessRequest{}
+	mi := &file_holdfast_v1_mirrors_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorsReadAccessRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorsReadAccessRequest) ProtoMessage() {}
+
+func (x *MirrorsReadAccessRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_mirrors_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorsReadAccessRequest.ProtoReflect.Descriptor instead.
+func (*MirrorsReadAccessRequest) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_mirrors_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *MirrorsReadAccessRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *MirrorsReadAccessRequest) GetKnownVersion() uint64 {
+	if x != nil {
+		return x.KnownVersion
+	}
+	return 0
+}
+
+type MirrorsReadAccessResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The version of the cluster's access table.
+	Version uint64 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	// The revoked certificates, devices and signed tokens, without their names.
+	Revocations []*Revocation `protobuf:"bytes,2,rep,name=revocations,proto3" json:"revocations,omitempty"`
+	// Absent if none was ever set.
+	Settings      *NamespaceAccess `protobuf:"bytes,3,opt,name=settings,proto3" json:"settings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorsReadAccessResponse) Reset() {
+	*x = MirrorsReadAccessResponse{}
+	mi := &file_holdfast_v1_mirrors_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorsReadAccessResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorsReadAccessResponse) ProtoMessage() {}
+
+func (x *MirrorsReadAccessResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_mirrors_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorsReadAccessResponse.ProtoReflect.Descriptor instead.
+func (*MirrorsReadAccessResponse) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_mirrors_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *MirrorsReadAccessResponse) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *MirrorsReadAccessResponse) GetRevocations() []*Revocation {
+	if x != nil {
+		return x.Revocations
+	}
+	return nil
+}
+
+func (x *MirrorsReadAccessResponse) GetSettings() *NamespaceAccess {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+type MirrorsCopyAccessRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The `version` that ReadAccess returned here, before you asked the source. Required. If it has changed since, a call
+	// that would change something fails with CONDITION_FAILED and the field "if_version".
+	IfVersion uint64 `protobuf:"varint,2,opt,name=if_version,json=ifVersion,proto3" json:"if_version,omitempty"`
+	// The source's revocations. They replace those that were copied earlier, and apply only to this namespace.
+	Revocations []*Revocation `protobuf:"bytes,3,rep,name=revocations,proto3" json:"revocations,omitempty"`
+	// The source's settings. Only those that are stricter than the mirror's take effect.
+	Settings      *NamespaceAccess `protobuf:"bytes,4,opt,name=settings,proto3" json:"settings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorsCopyAccessRequest) Reset() {
+	*x = MirrorsCopyAccessRequest{}
+	mi := &file_holdfast_v1_mirrors_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorsCopyAccessRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorsCopyAccessRequest) ProtoMessage() {}
+
+func (x *MirrorsCopyAccessRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_mirrors_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorsCopyAccessRequest.ProtoReflect.Descriptor instead.
+func (*MirrorsCopyAccessRequest) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_mirrors_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *MirrorsCopyAccessRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *MirrorsCopyAccessRequest) GetIfVersion() uint64 {
+	if x != nil {
+		return x.IfVersion
+	}
+	return 0
+}
+
+func (x *MirrorsCopyAccessRequest) GetRevocations() []*Revocation {
+	if x != nil {
+		return x.Revocations
+	}
+	return nil
+}
+
+func (x *MirrorsCopyAccessRequest) GetSettings() *NamespaceAccess {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+type MirrorsCopyAccessResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorsCopyAccessResponse) Reset() {
+	*x = MirrorsCopyAccessResponse{}
+	mi := &file_holdfast_v1_mirrors_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorsCopyAccessResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorsCopyAccessResponse) ProtoMessage() {}
+
+func (x *MirrorsCopyAccessResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_mirrors_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorsCopyAccessResponse.ProtoReflect.Descriptor instead.
+func (*MirrorsCopyAccessResponse) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_mirrors_proto_rawDescGZIP(), []int{15}
+}
+
 var File_holdfast_v1_mirrors_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_mirrors_proto_rawDesc = "" +
 	"\n" +
-	"\x19holdfast/v1/mirrors.proto\x12\vholdfast.v1\x1a\x17holdfast/v1/cache.proto\x1a\x19holdfast/v1/changes.proto\x1a\x17holdfast/v1/types.proto\"\xa0\x02\n" +
+	"\x19holdfast/v1/mirrors.proto\x12\vholdfast.v1\x1a\x18holdfast/v1/access.proto\x1a\x17holdfast/v1/cache.proto\x1a\x19holdfast/v1/changes.proto\x1a\x17holdfast/v1/types.proto\"\xa0\x02\n" +
 	"\x14MirrorsFollowRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04peer\x18\x02 \x01(\tR\x04peer\x12 \n" +
@@ -838,14 +1064,32 @@ const file_holdfast_v1_mirrors_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1f\n" +
 	"\vcomplete_ms\x18\x02 \x01(\x04R\n" +
 	"completeMs\"\x16\n" +
-	"\x14MirrorsRenewResponse2\xfe\x03\n" +
+	"\x14MirrorsRenewResponse\"]\n" +
+	"\x18MirrorsReadAccessRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12#\n" +
+	"\rknown_version\x18\x02 \x01(\x04R\fknownVersion\"\xaa\x01\n" +
+	"\x19MirrorsReadAccessResponse\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\x04R\aversion\x129\n" +
+	"\vrevocations\x18\x02 \x03(\v2\x17.holdfast.v1.RevocationR\vrevocations\x128\n" +
+	"\bsettings\x18\x03 \x01(\v2\x1c.holdfast.v1.NamespaceAccessR\bsettings\"\xcc\x01\n" +
+	"\x18MirrorsCopyAccessRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1d\n" +
+	"\n" +
+	"if_version\x18\x02 \x01(\x04R\tifVersion\x129\n" +
+	"\vrevocations\x18\x03 \x03(\v2\x17.holdfast.v1.RevocationR\vrevocations\x128\n" +
+	"\bsettings\x18\x04 \x01(\v2\x1c.holdfast.v1.NamespaceAccessR\bsettings\"\x1b\n" +
+	"\x19MirrorsCopyAccessResponse2\xb8\x05\n" +
 	"\aMirrors\x12O\n" +
 	"\x06Follow\x12!.holdfast.v1.MirrorsFollowRequest\x1a\".holdfast.v1.MirrorsFollowResponse\x12L\n" +
 	"\x05Apply\x12 .holdfast.v1.MirrorsApplyRequest\x1a!.holdfast.v1.MirrorsApplyResponse\x12O\n" +
 	"\x06Status\x12!.holdfast.v1.MirrorsStatusRequest\x1a\".holdfast.v1.MirrorsStatusResponse\x12R\n" +
 	"\aPromote\x12\".holdfast.v1.MirrorsPromoteRequest\x1a#.holdfast.v1.MirrorsPromoteResponse\x12a\n" +
 	"\fSetSuccessor\x12'.holdfast.v1.MirrorsSetSuccessorRequest\x1a(.holdfast.v1.MirrorsSetSuccessorResponse\x12L\n" +
-	"\x05Renew\x12 .holdfast.v1.MirrorsRenewRequest\x1a!.holdfast.v1.MirrorsRenewResponseB%\n" +
+	"\x05Renew\x12 .holdfast.v1.MirrorsRenewRequest\x1a!.holdfast.v1.MirrorsRenewResponse\x12[\n" +
+	"\n" +
+	"ReadAccess\x12%.holdfast.v1.MirrorsReadAccessRequest\x1a&.holdfast.v1.MirrorsReadAccessResponse\x12[\n" +
+	"\n" +
+	"CopyAccess\x12%.holdfast.v1.MirrorsCopyAccessRequest\x1a&.holdfast.v1.MirrorsCopyAccessResponseB%\n" +
 	"\vholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3"
 
 var (
@@ -860,7 +1104,7 @@ func file_holdfast_v1_mirrors_proto_rawDescGZIP() []byte {
 	return file_holdfast_v1_mirrors_proto_rawDescData
 }
 
-var file_holdfast_v1_mirrors_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_holdfast_v1_mirrors_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_holdfast_v1_mirrors_proto_goTypes = []any{
 	(*MirrorsFollowRequest)(nil),        // 0: holdfast.v1.MirrorsFollowRequest
 	(*MirrorsFollowResponse)(nil),       // 1: holdfast.v1.MirrorsFollowResponse
@@ -874,37 +1118,51 @@ var file_holdfast_v1_mirrors_proto_goTypes = []any{
 	(*MirrorsSetSuccessorResponse)(nil), // 9: holdfast.v1.MirrorsSetSuccessorResponse
 	(*MirrorsRenewRequest)(nil),         // 10: holdfast.v1.MirrorsRenewRequest
 	(*MirrorsRenewResponse)(nil),        // 11: holdfast.v1.MirrorsRenewResponse
-	(*Mirror)(nil),                      // 12: holdfast.v1.Mirror
-	(*ChangesTakeResponse)(nil),         // 13: holdfast.v1.ChangesTakeResponse
-	(*Change)(nil),                      // 14: holdfast.v1.Change
-	(*MirrorRange)(nil),                 // 15: holdfast.v1.MirrorRange
+	(*MirrorsReadAccessRequest)(nil),    // 12: holdfast.v1.MirrorsReadAccessRequest
+	(*MirrorsReadAccessResponse)(nil),   // 13: holdfast.v1.MirrorsReadAccessResponse
+	(*MirrorsCopyAccessRequest)(nil),    // 14: holdfast.v1.MirrorsCopyAccessRequest
+	(*MirrorsCopyAccessResponse)(nil),   // 15: holdfast.v1.MirrorsCopyAccessResponse
+	(*Mirror)(nil),                      // 16: holdfast.v1.Mirror
+	(*ChangesTakeResponse)(nil),         // 17: holdfast.v1.ChangesTakeResponse
+	(*Change)(nil),                      // 18: holdfast.v1.Change
+	(*MirrorRange)(nil),                 // 19: holdfast.v1.MirrorRange
+	(*Revocation)(nil),                  // 20: holdfast.v1.Revocation
+	(*NamespaceAccess)(nil),             // 21: holdfast.v1.NamespaceAccess
 }
 var file_holdfast_v1_mirrors_proto_depIdxs = []int32{
-	12, // 0: holdfast.v1.MirrorsFollowResponse.mirror:type_name -> holdfast.v1.Mirror
-	13, // 1: holdfast.v1.MirrorsApplyRequest.page:type_name -> holdfast.v1.ChangesTakeResponse
-	14, // 2: holdfast.v1.MirrorsApplyResponse.replaced:type_name -> holdfast.v1.Change
-	12, // 3: holdfast.v1.MirrorsStatusResponse.mirror:type_name -> holdfast.v1.Mirror
-	15, // 4: holdfast.v1.MirrorsStatusResponse.ranges:type_name -> holdfast.v1.MirrorRange
-	12, // 5: holdfast.v1.MirrorsPromoteResponse.mirror:type_name -> holdfast.v1.Mirror
-	15, // 6: holdfast.v1.MirrorsPromoteResponse.ranges:type_name -> holdfast.v1.MirrorRange
-	12, // 7: holdfast.v1.MirrorsSetSuccessorResponse.mirror:type_name -> holdfast.v1.Mirror
-	0,  // 8: holdfast.v1.Mirrors.Follow:input_type -> holdfast.v1.MirrorsFollowRequest
-	2,  // 9: holdfast.v1.Mirrors.Apply:input_type -> holdfast.v1.MirrorsApplyRequest
-	4,  // 10: holdfast.v1.Mirrors.Status:input_type -> holdfast.v1.MirrorsStatusRequest
-	6,  // 11: holdfast.v1.Mirrors.Promote:input_type -> holdfast.v1.MirrorsPromoteRequest
-	8,  // 12: holdfast.v1.Mirrors.SetSuccessor:input_type -> holdfast.v1.MirrorsSetSuccessorRequest
-	10, // 13: holdfast.v1.Mirrors.Renew:input_type -> holdfast.v1.MirrorsRenewRequest
-	1,  // 14: holdfast.v1.Mirrors.Follow:output_type -> holdfast.v1.MirrorsFollowResponse
-	3,  // 15: holdfast.v1.Mirrors.Apply:output_type -> holdfast.v1.MirrorsApplyResponse
-	5,  // 16: holdfast.v1.Mirrors.Status:output_type -> holdfast.v1.MirrorsStatusResponse
-	7,  // 17: holdfast.v1.Mirrors.Promote:output_type -> holdfast.v1.MirrorsPromoteResponse
-	9,  // 18: holdfast.v1.Mirrors.SetSuccessor:output_type -> holdfast.v1.MirrorsSetSuccessorResponse
-	11, // 19: holdfast.v1.Mirrors.Renew:output_type -> holdfast.v1.MirrorsRenewResponse
-	14, // [14:20] is the sub-list for method output_type
-	8,  // [8:14] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	16, // 0: holdfast.v1.MirrorsFollowResponse.mirror:type_name -> holdfast.v1.Mirror
+	17, // 1: holdfast.v1.MirrorsApplyRequest.page:type_name -> holdfast.v1.ChangesTakeResponse
+	18, // 2: holdfast.v1.MirrorsApplyResponse.replaced:type_name -> holdfast.v1.Change
+	16, // 3: holdfast.v1.MirrorsStatusResponse.mirror:type_name -> holdfast.v1.Mirror
+	19, // 4: holdfast.v1.MirrorsStatusResponse.ranges:type_name -> holdfast.v1.MirrorRange
+	16, // 5: holdfast.v1.MirrorsPromoteResponse.mirror:type_name -> holdfast.v1.Mirror
+	19, // 6: holdfast.v1.MirrorsPromoteResponse.ranges:type_name -> holdfast.v1.MirrorRange
+	16, // 7: holdfast.v1.MirrorsSetSuccessorResponse.mirror:type_name -> holdfast.v1.Mirror
+	20, // 8: holdfast.v1.MirrorsReadAccessResponse.revocations:type_name -> holdfast.v1.Revocation
+	21, // 9: holdfast.v1.MirrorsReadAccessResponse.settings:type_name -> holdfast.v1.NamespaceAccess
+	20, // 10: holdfast.v1.MirrorsCopyAccessRequest.revocations:type_name -> holdfast.v1.Revocation
+	21, // 11: holdfast.v1.MirrorsCopyAccessRequest.settings:type_name -> holdfast.v1.NamespaceAccess
+	0,  // 12: holdfast.v1.Mirrors.Follow:input_type -> holdfast.v1.MirrorsFollowRequest
+	2,  // 13: holdfast.v1.Mirrors.Apply:input_type -> holdfast.v1.MirrorsApplyRequest
+	4,  // 14: holdfast.v1.Mirrors.Status:input_type -> holdfast.v1.MirrorsStatusRequest
+	6,  // 15: holdfast.v1.Mirrors.Promote:input_type -> holdfast.v1.MirrorsPromoteRequest
+	8,  // 16: holdfast.v1.Mirrors.SetSuccessor:input_type -> holdfast.v1.MirrorsSetSuccessorRequest
+	10, // 17: holdfast.v1.Mirrors.Renew:input_type -> holdfast.v1.MirrorsRenewRequest
+	12, // 18: holdfast.v1.Mirrors.ReadAccess:input_type -> holdfast.v1.MirrorsReadAccessRequest
+	14, // 19: holdfast.v1.Mirrors.CopyAccess:input_type -> holdfast.v1.MirrorsCopyAccessRequest
+	1,  // 20: holdfast.v1.Mirrors.Follow:output_type -> holdfast.v1.MirrorsFollowResponse
+	3,  // 21: holdfast.v1.Mirrors.Apply:output_type -> holdfast.v1.MirrorsApplyResponse
+	5,  // 22: holdfast.v1.Mirrors.Status:output_type -> holdfast.v1.MirrorsStatusResponse
+	7,  // 23: holdfast.v1.Mirrors.Promote:output_type -> holdfast.v1.MirrorsPromoteResponse
+	9,  // 24: holdfast.v1.Mirrors.SetSuccessor:output_type -> holdfast.v1.MirrorsSetSuccessorResponse
+	11, // 25: holdfast.v1.Mirrors.Renew:output_type -> holdfast.v1.MirrorsRenewResponse
+	13, // 26: holdfast.v1.Mirrors.ReadAccess:output_type -> holdfast.v1.MirrorsReadAccessResponse
+	15, // 27: holdfast.v1.Mirrors.CopyAccess:output_type -> holdfast.v1.MirrorsCopyAccessResponse
+	20, // [20:28] is the sub-list for method output_type
+	12, // [12:20] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_mirrors_proto_init() }
@@ -912,6 +1170,7 @@ func file_holdfast_v1_mirrors_proto_init() {
 	if File_holdfast_v1_mirrors_proto != nil {
 		return
 	}
+	file_holdfast_v1_access_proto_init()
 	file_holdfast_v1_cache_proto_init()
 	file_holdfast_v1_changes_proto_init()
 	file_holdfast_v1_types_proto_init()
@@ -921,7 +1180,7 @@ func file_holdfast_v1_mirrors_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_mirrors_proto_rawDesc), len(file_holdfast_v1_mirrors_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -29,6 +29,8 @@ const (
 	Mirrors_Promote_FullMethodName      = "/holdfast.v1.Mirrors/Promote"
 	Mirrors_SetSuccessor_FullMethodName = "/holdfast.v1.Mirrors/SetSuccessor"
 	Mirrors_Renew_FullMethodName        = "/holdfast.v1.Mirrors/Renew"
+	Mirrors_ReadAccess_FullMethodName   = "/holdfast.v1.Mirrors/ReadAccess"
+	Mirrors_CopyAccess_FullMethodName   = "/holdfast.v1.Mirrors/CopyAccess"
 )
 
 // MirrorsClient is the client API for Mirrors service.
@@ -41,7 +43,7 @@ const (
 //  1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
 //     `copies`. Then call Follow.
 //  2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
-//     at the source.
+//     at the source. Now and then, pass the source's ReadAccess to CopyAccess here.
 //  3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
 //     comes back.
 //
@@ -84,6 +86,10 @@ type MirrorsClient interface {
 	SetSuccessor(ctx context.Context, in *MirrorsSetSuccessorRequest, opts ...grpc.CallOption) (*MirrorsSetSuccessorResponse, error)
 	// Tells a source that has `silence_ms` that its mirror is still following. Call it several times per `silence_ms`.
 	Renew(ctx context.Context, in *MirrorsRenewRequest, opts ...grpc.CallOption) (*MirrorsRenewResponse, error)
+	// Returns the revocations that apply to the namespace, and its settings for auditing.
+	ReadAccess(ctx context.Context, in *MirrorsReadAccessRequest, opts ...grpc.CallOption) (*MirrorsReadAccessResponse, error)
+	// Gives a mirror that follows the revocations and audit settings of its source. They stay in force after a promotion.
+	CopyAccess(ctx context.Context, in *MirrorsCopyAccessRequest, opts ...grpc.CallOption) (*MirrorsCopyAccessResponse, error)
 }
 
 type mirrorsClient struct {
@@ -154,6 +160,26 @@ func (c *mirrorsClient) Renew(ctx context.Context, in *MirrorsRenewRequest, opts
 	return out, nil
 }
 
+func (c *mirrorsClient) ReadAccess(ctx context.Context, in *MirrorsReadAccessRequest, opts ...grpc.CallOption) (*MirrorsReadAccessResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MirrorsReadAccessResponse)
+	err := c.cc.Invoke(ctx, Mirrors_ReadAccess_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *mirrorsClient) CopyAccess(ctx context.Context, in *MirrorsCopyAccessRequest, opts ...grpc.CallOption) (*MirrorsCopyAccessResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MirrorsCopyAccessResponse)
+	err := c.cc.Invoke(ctx, Mirrors_CopyAccess_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MirrorsServer is the server API for Mirrors service.
 // All implementations must embed UnimplementedMirrorsServer
 // for forward compatibility.
@@ -164,7 +190,7 @@ func (c *mirrorsClient) Renew(ctx context.Context, in *MirrorsRenewRequest, opts
 //  1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
 //     `copies`. Then call Follow.
 //  2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
-//     at the source.
+//     at the source. Now and then, pass the source's ReadAccess to CopyAccess here.
 //  3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
 //     comes back.
 //
@@ -207,6 +233,10 @@ type MirrorsServer interface {
 	SetSuccessor(context.Context, *MirrorsSetSuccessorRequest) (*MirrorsSetSuccessorResponse, error)
 	// Tells a source that has `silence_ms` that its mirror is still following. Call it several times per `silence_ms`.
 	Renew(context.Context, *MirrorsRenewRequest) (*MirrorsRenewResponse, error)
+	// Returns the revocations that apply to the namespace, and its settings for auditing.
+	ReadAccess(context.Context, *MirrorsReadAccessRequest) (*MirrorsReadAccessResponse, error)
+	// Gives a mirror that follows the revocations and audit settings of its source. They stay in force after a promotion.
+	CopyAccess(context.Context, *MirrorsCopyAccessRequest) (*MirrorsCopyAccessResponse, error)
 	mustEmbedUnimplementedMirrorsServer()
 }
 
@@ -234,6 +264,12 @@ func (UnimplementedMirrorsServer) SetSuccessor(context.Context, *MirrorsSetSucce
 }
 func (UnimplementedMirrorsServer) Renew(context.Context, *MirrorsRenewRequest) (*MirrorsRenewResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Renew not implemented")
+}
+func (UnimplementedMirrorsServer) ReadAccess(context.Context, *MirrorsReadAccessRequest) (*MirrorsReadAccessResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReadAccess not implemented")
+}
+func (UnimplementedMirrorsServer) CopyAccess(context.Context, *MirrorsCopyAccessRequest) (*MirrorsCopyAccessResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CopyAccess not implemented")
 }
 func (UnimplementedMirrorsServer) mustEmbedUnimplementedMirrorsServer() {}
 func (UnimplementedMirrorsServer) testEmbeddedByValue()                 {}
@@ -364,6 +400,42 @@ func _Mirrors_Renew_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Mirrors_ReadAccess_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MirrorsReadAccessRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MirrorsServer).ReadAccess(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Mirrors_ReadAccess_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MirrorsServer).ReadAccess(ctx, req.(*MirrorsReadAccessRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Mirrors_CopyAccess_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MirrorsCopyAccessRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MirrorsServer).CopyAccess(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Mirrors_CopyAccess_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MirrorsServer).CopyAccess(ctx, req.(*MirrorsCopyAccessRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Mirrors_ServiceDesc is the grpc.ServiceDesc for Mirrors service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -394,6 +466,14 @@ var Mirrors_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Renew",
 			Handler:    _Mirrors_Renew_Handler,
+		},
+		{
+			MethodName: "ReadAccess",
+			Handler:    _Mirrors_ReadAccess_Handler,
+		},
+		{
+			MethodName: "CopyAccess",
+			Handler:    _Mirrors_CopyAccess_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

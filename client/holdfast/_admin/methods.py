@@ -142,6 +142,10 @@ class Admin(ABC):
     mirrors_promote = Change(mirrors.MirrorsPromoteRequest, mirrors.MirrorsPromoteResponse)
     mirrors_set_successor = Change(mirrors.MirrorsSetSuccessorRequest, mirrors.MirrorsSetSuccessorResponse)
     mirrors_renew = DeduplicatedChange(mirrors.MirrorsRenewRequest, mirrors.MirrorsRenewResponse)
+    mirrors_read_access = Query(mirrors.MirrorsReadAccessRequest, mirrors.MirrorsReadAccessResponse)
+    mirrors_copy_access = DeduplicatedChange(
+        mirrors.MirrorsCopyAccessRequest, mirrors.MirrorsCopyAccessResponse
+    )
 
     get_recovery_plan = Query(recovery.GetRecoveryPlanRequest, recovery.GetRecoveryPlanResponse)
     apply_recovery = Change(recovery.ApplyRecoveryRequest, recovery.ApplyRecoveryResponse)

@@ -229,6 +229,7 @@ class Revocation(_message.Message):
     USER_FIELD_NUMBER: _builtins.int
     HOST_FIELD_NUMBER: _builtins.int
     ISSUED_BEFORE_MS_FIELD_NUMBER: _builtins.int
+    NAMESPACES_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     """The SHA-256 hash of the key's DER-encoded SubjectPublicKeyInfo, as 64 lowercase hex digits. The hash of "/"
     followed by a device's name revokes all credentials of that device. Nodes enforce such a revocation while access
@@ -254,6 +255,10 @@ class Revocation(_message.Message):
         key that did not become valid later than it. `key` then only identifies the revocation.
         """
 
+    @_builtins.property
+    def namespaces(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """If set, these mirrors have copied the revocation from their source, and it denies only the use of these namespaces."""
+
     def __init__(
         self,
         *,
@@ -264,10 +269,11 @@ class Revocation(_message.Message):
         user: _builtins.str = ...,
         host: _builtins.str = ...,
         issued_before_ms: _builtins.int = ...,
+        namespaces: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_earlier_than", b"_earlier_than", "earlier_than", b"earlier_than"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_earlier_than", b"_earlier_than", "earlier_than", b"earlier_than", "host", b"host", "issued_before_ms", b"issued_before_ms", "key", b"key", "name", b"name", "revoked_ms", b"revoked_ms", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_earlier_than", b"_earlier_than", "earlier_than", b"earlier_than", "host", b"host", "issued_before_ms", b"issued_before_ms", "key", b"key", "name", b"name", "namespaces", b"namespaces", "revoked_ms", b"revoked_ms", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__earlier_than: _TypeAlias = _typing.Literal["earlier_than"]  # noqa: Y015
     _WhichOneofArgType__earlier_than: _TypeAlias = _typing.Literal["_earlier_than", b"_earlier_than"]  # noqa: Y015

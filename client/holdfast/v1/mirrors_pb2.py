@@ -12,12 +12,13 @@ from google.protobuf.internal import builder as _builder
 _sym_db = _symbol_database.Default()
 
 
+from holdfast.v1 import access_pb2 as holdfast_dot_v1_dot_access__pb2
 from holdfast.v1 import cache_pb2 as holdfast_dot_v1_dot_cache__pb2
 from holdfast.v1 import changes_pb2 as holdfast_dot_v1_dot_changes__pb2
 from holdfast.v1 import types_pb2 as holdfast_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19holdfast/v1/mirrors.proto\x12\x0bholdfast.v1\x1a\x17holdfast/v1/cache.proto\x1a\x19holdfast/v1/changes.proto\x1a\x17holdfast/v1/types.proto\"\xc1\x01\n\x14MirrorsFollowRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04peer\x18\x02 \x01(\t\x12\x13\n\x0bincarnation\x18\x03 \x01(\x04\x12\x13\n\x0b\x63onsumer_id\x18\x04 \x01(\x04\x12\x0e\n\x06hashed\x18\x05 \x01(\x08\x12\x12\n\nunit_parts\x18\x06 \x01(\r\x12\x16\n\x0eunit_separator\x18\x07 \x01(\x0c\x12\x11\n\toverwrite\x18\x08 \x01(\x08\x12\x0f\n\x07\x64ry_run\x18\t \x01(\x08\"<\n\x15MirrorsFollowResponse\x12#\n\x06mirror\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Mirror\"\x89\x01\n\x13MirrorsApplyRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12.\n\x04page\x18\x02 \x01(\x0b\x32 .holdfast.v1.ChangesTakeResponse\x12\x0c\n\x04\x66rom\x18\x03 \x01(\x0c\x12\x10\n\x08\x61sked_ms\x18\x04 \x01(\x04\x12\x0f\n\x07\x64ry_run\x18\x05 \x01(\x08\"\x83\x01\n\x14MirrorsApplyResponse\x12\x10\n\x08\x63lock_ms\x18\x01 \x01(\x04\x12\x13\n\x0boverwritten\x18\x02 \x01(\x04\x12\x0f\n\x07\x64\x65leted\x18\x03 \x01(\x04\x12%\n\x08replaced\x18\x04 \x03(\x0b\x32\x13.holdfast.v1.Change\x12\x0c\n\x04next\x18\x05 \x01(\x0c\")\n\x14MirrorsStatusRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\"x\n\x15MirrorsStatusResponse\x12#\n\x06mirror\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Mirror\x12(\n\x06ranges\x18\x02 \x03(\x0b\x32\x18.holdfast.v1.MirrorRange\x12\x10\n\x08\x63lock_ms\x18\x03 \x01(\x04\"O\n\x15MirrorsPromoteRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x12\n\nincomplete\x18\x02 \x01(\x08\x12\x0f\n\x07wait_ms\x18\x03 \x01(\r\"g\n\x16MirrorsPromoteResponse\x12#\n\x06mirror\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Mirror\x12(\n\x06ranges\x18\x02 \x03(\x0b\x32\x18.holdfast.v1.MirrorRange\"Q\n\x1aMirrorsSetSuccessorRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04peer\x18\x02 \x01(\t\x12\x12\n\nsilence_ms\x18\x03 \x01(\r\"B\n\x1bMirrorsSetSuccessorResponse\x12#\n\x06mirror\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Mirror\"=\n\x13MirrorsRenewRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x13\n\x0b\x63omplete_ms\x18\x02 \x01(\x04\"\x16\n\x14MirrorsRenewResponse2\xfe\x03\n\x07Mirrors\x12O\n\x06\x46ollow\x12!.holdfast.v1.MirrorsFollowRequest\x1a\".holdfast.v1.MirrorsFollowResponse\x12L\n\x05\x41pply\x12 .holdfast.v1.MirrorsApplyRequest\x1a!.holdfast.v1.MirrorsApplyResponse\x12O\n\x06Status\x12!.holdfast.v1.MirrorsStatusRequest\x1a\".holdfast.v1.MirrorsStatusResponse\x12R\n\x07Promote\x12\".holdfast.v1.MirrorsPromoteRequest\x1a#.holdfast.v1.MirrorsPromoteResponse\x12\x61\n\x0cSetSuccessor\x12\'.holdfast.v1.MirrorsSetSuccessorRequest\x1a(.holdfast.v1.MirrorsSetSuccessorResponse\x12L\n\x05Renew\x12 .holdfast.v1.MirrorsRenewRequest\x1a!.holdfast.v1.MirrorsRenewResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19holdfast/v1/mirrors.proto\x12\x0bholdfast.v1\x1a\x18holdfast/v1/access.proto\x1a\x17holdfast/v1/cache.proto\x1a\x19holdfast/v1/changes.proto\x1a\x17holdfast/v1/types.proto\"\xc1\x01\n\x14MirrorsFollowRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04peer\x18\x02 \x01(\t\x12\x13\n\x0bincarnation\x18\x03 \x01(\x04\x12\x13\n\x0b\x63onsumer_id\x18\x04 \x01(\x04\x12\x0e\n\x06hashed\x18\x05 \x01(\x08\x12\x12\n\nunit_parts\x18\x06 \x01(\r\x12\x16\n\x0eunit_separator\x18\x07 \x01(\x0c\x12\x11\n\toverwrite\x18\x08 \x01(\x08\x12\x0f\n\x07\x64ry_run\x18\t \x01(\x08\"<\n\x15MirrorsFollowResponse\x12#\n\x06mirror\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Mirror\"\x89\x01\n\x13MirrorsApplyRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12.\n\x04page\x18\x02 \x01(\x0b\x32 .holdfast.v1.ChangesTakeResponse\x12\x0c\n\x04\x66rom\x18\x03 \x01(\x0c\x12\x10\n\x08\x61sked_ms\x18\x04 \x01(\x04\x12\x0f\n\x07\x64ry_run\x18\x05 \x01(\x08\"\x83\x01\n\x14MirrorsApplyResponse\x12\x10\n\x08\x63lock_ms\x18\x01 \x01(\x04\x12\x13\n\x0boverwritten\x18\x02 \x01(\x04\x12\x0f\n\x07\x64\x65leted\x18\x03 \x01(\x04\x12%\n\x08replaced\x18\x04 \x03(\x0b\x32\x13.holdfast.v1.Change\x12\x0c\n\x04next\x18\x05 \x01(\x0c\")\n\x14MirrorsStatusRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\"x\n\x15MirrorsStatusResponse\x12#\n\x06mirror\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Mirror\x12(\n\x06ranges\x18\x02 \x03(\x0b\x32\x18.holdfast.v1.MirrorRange\x12\x10\n\x08\x63lock_ms\x18\x03 \x01(\x04\"O\n\x15MirrorsPromoteRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x12\n\nincomplete\x18\x02 \x01(\x08\x12\x0f\n\x07wait_ms\x18\x03 \x01(\r\"g\n\x16MirrorsPromoteResponse\x12#\n\x06mirror\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Mirror\x12(\n\x06ranges\x18\x02 \x03(\x0b\x32\x18.holdfast.v1.MirrorRange\"Q\n\x1aMirrorsSetSuccessorRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04peer\x18\x02 \x01(\t\x12\x12\n\nsilence_ms\x18\x03 \x01(\r\"B\n\x1bMirrorsSetSuccessorResponse\x12#\n\x06mirror\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Mirror\"=\n\x13MirrorsRenewRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x13\n\x0b\x63omplete_ms\x18\x02 \x01(\x04\"\x16\n\x14MirrorsRenewResponse\"D\n\x18MirrorsReadAccessRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x15\n\rknown_version\x18\x02 \x01(\x04\"\x8a\x01\n\x19MirrorsReadAccessResponse\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12,\n\x0brevocations\x18\x02 \x03(\x0b\x32\x17.holdfast.v1.Revocation\x12.\n\x08settings\x18\x03 \x01(\x0b\x32\x1c.holdfast.v1.NamespaceAccess\"\x9f\x01\n\x18MirrorsCopyAccessRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x12\n\nif_version\x18\x02 \x01(\x04\x12,\n\x0brevocations\x18\x03 \x03(\x0b\x32\x17.holdfast.v1.Revocation\x12.\n\x08settings\x18\x04 \x01(\x0b\x32\x1c.holdfast.v1.NamespaceAccess\"\x1b\n\x19MirrorsCopyAccessResponse2\xb8\x05\n\x07Mirrors\x12O\n\x06\x46ollow\x12!.holdfast.v1.MirrorsFollowRequest\x1a\".holdfast.v1.MirrorsFollowResponse\x12L\n\x05\x41pply\x12 .holdfast.v1.MirrorsApplyRequest\x1a!.holdfast.v1.MirrorsApplyResponse\x12O\n\x06Status\x12!.holdfast.v1.MirrorsStatusRequest\x1a\".holdfast.v1.MirrorsStatusResponse\x12R\n\x07Promote\x12\".holdfast.v1.MirrorsPromoteRequest\x1a#.holdfast.v1.MirrorsPromoteResponse\x12\x61\n\x0cSetSuccessor\x12\'.holdfast.v1.MirrorsSetSuccessorRequest\x1a(.holdfast.v1.MirrorsSetSuccessorResponse\x12L\n\x05Renew\x12 .holdfast.v1.MirrorsRenewRequest\x1a!.holdfast.v1.MirrorsRenewResponse\x12[\n\nReadAccess\x12%.holdfast.v1.MirrorsReadAccessRequest\x1a&.holdfast.v1.MirrorsReadAccessResponse\x12[\n\nCopyAccess\x12%.holdfast.v1.MirrorsCopyAccessRequest\x1a&.holdfast.v1.MirrorsCopyAccessResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -25,30 +26,38 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'holdfast.v1.mirrors_pb2', _
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\013holdfast.v1Z\026holdfast/v1;holdfastv1'
-  _globals['_MIRRORSFOLLOWREQUEST']._serialized_start=120
-  _globals['_MIRRORSFOLLOWREQUEST']._serialized_end=313
-  _globals['_MIRRORSFOLLOWRESPONSE']._serialized_start=315
-  _globals['_MIRRORSFOLLOWRESPONSE']._serialized_end=375
-  _globals['_MIRRORSAPPLYREQUEST']._serialized_start=378
-  _globals['_MIRRORSAPPLYREQUEST']._serialized_end=515
-  _globals['_MIRRORSAPPLYRESPONSE']._serialized_start=518
-  _globals['_MIRRORSAPPLYRESPONSE']._serialized_end=649
-  _globals['_MIRRORSSTATUSREQUEST']._serialized_start=651
-  _globals['_MIRRORSSTATUSREQUEST']._serialized_end=692
-  _globals['_MIRRORSSTATUSRESPONSE']._serialized_start=694
-  _globals['_MIRRORSSTATUSRESPONSE']._serialized_end=814
-  _globals['_MIRRORSPROMOTEREQUEST']._serialized_start=816
-  _globals['_MIRRORSPROMOTEREQUEST']._serialized_end=895
-  _globals['_MIRRORSPROMOTERESPONSE']._serialized_start=897
-  _globals['_MIRRORSPROMOTERESPONSE']._serialized_end=1000
-  _globals['_MIRRORSSETSUCCESSORREQUEST']._serialized_start=1002
-  _globals['_MIRRORSSETSUCCESSORREQUEST']._serialized_end=1083
-  _globals['_MIRRORSSETSUCCESSORRESPONSE']._serialized_start=1085
-  _globals['_MIRRORSSETSUCCESSORRESPONSE']._serialized_end=1151
-  _globals['_MIRRORSRENEWREQUEST']._serialized_start=1153
-  _globals['_MIRRORSRENEWREQUEST']._serialized_end=1214
-  _globals['_MIRRORSRENEWRESPONSE']._serialized_start=1216
-  _globals['_MIRRORSRENEWRESPONSE']._serialized_end=1238
-  _globals['_MIRRORS']._serialized_start=1241
-  _globals['_MIRRORS']._serialized_end=1751
+  _globals['_MIRRORSFOLLOWREQUEST']._serialized_start=146
+  _globals['_MIRRORSFOLLOWREQUEST']._serialized_end=339
+  _globals['_MIRRORSFOLLOWRESPONSE']._serialized_start=341
+  _globals['_MIRRORSFOLLOWRESPONSE']._serialized_end=401
+  _globals['_MIRRORSAPPLYREQUEST']._serialized_start=404
+  _globals['_MIRRORSAPPLYREQUEST']._serialized_end=541
+  _globals['_MIRRORSAPPLYRESPONSE']._serialized_start=544
+  _globals['_MIRRORSAPPLYRESPONSE']._serialized_end=675
+  _globals['_MIRRORSSTATUSREQUEST']._serialized_start=677
+  _globals['_MIRRORSSTATUSREQUEST']._serialized_end=718
+  _globals['_MIRRORSSTATUSRESPONSE']._serialized_start=720
+  _globals['_MIRRORSSTATUSRESPONSE']._serialized_end=840
+  _globals['_MIRRORSPROMOTEREQUEST']._serialized_start=842
+  _globals['_MIRRORSPROMOTEREQUEST']._serialized_end=921
+  _globals['_MIRRORSPROMOTERESPONSE']._serialized_start=923
+  _globals['_MIRRORSPROMOTERESPONSE']._serialized_end=1026
+  _globals['_MIRRORSSETSUCCESSORREQUEST']._serialized_start=1028
+  _globals['_MIRRORSSETSUCCESSORREQUEST']._serialized_end=1109
+  _globals['_MIRRORSSETSUCCESSORRESPONSE']._serialized_start=1111
+  _globals['_MIRRORSSETSUCCESSORRESPONSE']._serialized_end=1177
+  _globals['_MIRRORSRENEWREQUEST']._serialized_start=1179
+  _globals['_MIRRORSRENEWREQUEST']._serialized_end=1240
+  _globals['_MIRRORSRENEWRESPONSE']._serialized_start=1242
+  _globals['_MIRRORSRENEWRESPONSE']._serialized_end=1264
+  _globals['_MIRRORSREADACCESSREQUEST']._serialized_start=1266
+  _globals['_MIRRORSREADACCESSREQUEST']._serialized_end=1334
+  _globals['_MIRRORSREADACCESSRESPONSE']._serialized_start=1337
+  _globals['_MIRRORSREADACCESSRESPONSE']._serialized_end=1475
+  _globals['_MIRRORSCOPYACCESSREQUEST']._serialized_start=1478
+  _globals['_MIRRORSCOPYACCESSREQUEST']._serialized_end=1637
+  _globals['_MIRRORSCOPYACCESSRESPONSE']._serialized_start=1639
+  _globals['_MIRRORSCOPYACCESSRESPONSE']._serialized_end=1666
+  _globals['_MIRRORS']._serialized_start=1669
+  _globals['_MIRRORS']._serialized_end=2365
 # @@protoc_insertion_point(module_scope)

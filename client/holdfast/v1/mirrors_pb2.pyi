@@ -10,6 +10,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from holdfast.v1 import access_pb2 as _access_pb2
 from holdfast.v1 import cache_pb2 as _cache_pb2
 from holdfast.v1 import changes_pb2 as _changes_pb2
 from holdfast.v1 import types_pb2 as _types_pb2
@@ -387,3 +388,112 @@ class MirrorsRenewResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MirrorsRenewResponse: _TypeAlias = MirrorsRenewResponse  # noqa: Y015
+
+@_typing.final
+class MirrorsReadAccessRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    KNOWN_VERSION_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
+    known_version: _builtins.int
+    """The `version` of an earlier response, or 0. While the cluster still has that version, it sends nothing else."""
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        known_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["known_version", b"known_version", "namespace", b"namespace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorsReadAccessRequest: _TypeAlias = MirrorsReadAccessRequest  # noqa: Y015
+
+@_typing.final
+class MirrorsReadAccessResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERSION_FIELD_NUMBER: _builtins.int
+    REVOCATIONS_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
+    """The version of the cluster's access table."""
+    @_builtins.property
+    def revocations(self) -> _containers.RepeatedCompositeFieldContainer[_access_pb2.Revocation]:
+        """The revoked certificates, devices and signed tokens, without their names."""
+
+    @_builtins.property
+    def settings(self) -> _access_pb2.NamespaceAccess:
+        """Absent if none was ever set."""
+
+    def __init__(
+        self,
+        *,
+        version: _builtins.int = ...,
+        revocations: _abc.Iterable[_access_pb2.Revocation] | None = ...,
+        settings: _access_pb2.NamespaceAccess | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revocations", b"revocations", "settings", b"settings", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorsReadAccessResponse: _TypeAlias = MirrorsReadAccessResponse  # noqa: Y015
+
+@_typing.final
+class MirrorsCopyAccessRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    IF_VERSION_FIELD_NUMBER: _builtins.int
+    REVOCATIONS_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
+    if_version: _builtins.int
+    """The `version` that ReadAccess returned here, before you asked the source. Required. If it has changed since, a call
+    that would change something fails with CONDITION_FAILED and the field "if_version".
+    """
+    @_builtins.property
+    def revocations(self) -> _containers.RepeatedCompositeFieldContainer[_access_pb2.Revocation]:
+        """The source's revocations. They replace those that were copied earlier, and apply only to this namespace."""
+
+    @_builtins.property
+    def settings(self) -> _access_pb2.NamespaceAccess:
+        """The source's settings. Only those that are stricter than the mirror's take effect."""
+
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        if_version: _builtins.int = ...,
+        revocations: _abc.Iterable[_access_pb2.Revocation] | None = ...,
+        settings: _access_pb2.NamespaceAccess | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["if_version", b"if_version", "namespace", b"namespace", "revocations", b"revocations", "settings", b"settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorsCopyAccessRequest: _TypeAlias = MirrorsCopyAccessRequest  # noqa: Y015
+
+@_typing.final
+class MirrorsCopyAccessResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorsCopyAccessResponse: _TypeAlias = MirrorsCopyAccessResponse  # noqa: Y015

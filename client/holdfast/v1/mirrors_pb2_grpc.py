@@ -37,7 +37,7 @@ class MirrorsStub(object):
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
     `copies`. Then call Follow.
     2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
-    at the source.
+    at the source. Now and then, pass the source's ReadAccess to CopyAccess here.
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
     comes back.
 
@@ -81,6 +81,16 @@ class MirrorsStub(object):
                 request_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsRenewRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsRenewResponse.FromString,
                 _registered_method=True)
+        self.ReadAccess = channel.unary_unary(
+                '/holdfast.v1.Mirrors/ReadAccess',
+                request_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsReadAccessRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsReadAccessResponse.FromString,
+                _registered_method=True)
+        self.CopyAccess = channel.unary_unary(
+                '/holdfast.v1.Mirrors/CopyAccess',
+                request_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyAccessRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyAccessResponse.FromString,
+                _registered_method=True)
 
 
 class MirrorsServicer(object):
@@ -90,7 +100,7 @@ class MirrorsServicer(object):
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
     `copies`. Then call Follow.
     2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
-    at the source.
+    at the source. Now and then, pass the source's ReadAccess to CopyAccess here.
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
     comes back.
 
@@ -164,6 +174,20 @@ class MirrorsServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReadAccess(self, request, context):
+        """Returns the revocations that apply to the namespace, and its settings for auditing.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CopyAccess(self, request, context):
+        """Gives a mirror that follows the revocations and audit settings of its source. They stay in force after a promotion.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_MirrorsServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -197,6 +221,16 @@ def add_MirrorsServicer_to_server(servicer, server):
                     request_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsRenewRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsRenewResponse.SerializeToString,
             ),
+            'ReadAccess': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadAccess,
+                    request_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsReadAccessRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsReadAccessResponse.SerializeToString,
+            ),
+            'CopyAccess': grpc.unary_unary_rpc_method_handler(
+                    servicer.CopyAccess,
+                    request_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyAccessRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyAccessResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'holdfast.v1.Mirrors', rpc_method_handlers)
@@ -212,7 +246,7 @@ class Mirrors(object):
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
     `copies`. Then call Follow.
     2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
-    at the source.
+    at the source. Now and then, pass the source's ReadAccess to CopyAccess here.
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
     comes back.
 
@@ -372,6 +406,60 @@ class Mirrors(object):
             '/holdfast.v1.Mirrors/Renew',
             holdfast_dot_v1_dot_mirrors__pb2.MirrorsRenewRequest.SerializeToString,
             holdfast_dot_v1_dot_mirrors__pb2.MirrorsRenewResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadAccess(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Mirrors/ReadAccess',
+            holdfast_dot_v1_dot_mirrors__pb2.MirrorsReadAccessRequest.SerializeToString,
+            holdfast_dot_v1_dot_mirrors__pb2.MirrorsReadAccessResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CopyAccess(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Mirrors/CopyAccess',
+            holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyAccessRequest.SerializeToString,
+            holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyAccessResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -36,7 +36,7 @@ class MirrorsStub:
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
        `copies`. Then call Follow.
     2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
-       at the source.
+       at the source. Now and then, pass the source's ReadAccess to CopyAccess here.
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
        comes back.
 
@@ -89,6 +89,10 @@ class MirrorsStub:
     """
     Renew: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsRenewRequest, _mirrors_pb2.MirrorsRenewResponse]
     """Tells a source that has `silence_ms` that its mirror is still following. Call it several times per `silence_ms`."""
+    ReadAccess: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsReadAccessRequest, _mirrors_pb2.MirrorsReadAccessResponse]
+    """Returns the revocations that apply to the namespace, and its settings for auditing."""
+    CopyAccess: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsCopyAccessRequest, _mirrors_pb2.MirrorsCopyAccessResponse]
+    """Gives a mirror that follows the revocations and audit settings of its source. They stay in force after a promotion."""
 
 @_typing.type_check_only
 class MirrorsAsyncStub(MirrorsStub):
@@ -98,7 +102,7 @@ class MirrorsAsyncStub(MirrorsStub):
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
        `copies`. Then call Follow.
     2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
-       at the source.
+       at the source. Now and then, pass the source's ReadAccess to CopyAccess here.
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
        comes back.
 
@@ -148,6 +152,10 @@ class MirrorsAsyncStub(MirrorsStub):
     """
     Renew: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsRenewRequest, _mirrors_pb2.MirrorsRenewResponse]  # type: ignore[assignment]
     """Tells a source that has `silence_ms` that its mirror is still following. Call it several times per `silence_ms`."""
+    ReadAccess: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsReadAccessRequest, _mirrors_pb2.MirrorsReadAccessResponse]  # type: ignore[assignment]
+    """Returns the revocations that apply to the namespace, and its settings for auditing."""
+    CopyAccess: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsCopyAccessRequest, _mirrors_pb2.MirrorsCopyAccessResponse]  # type: ignore[assignment]
+    """Gives a mirror that follows the revocations and audit settings of its source. They stay in force after a promotion."""
 
 class MirrorsServicer(metaclass=_abc_1.ABCMeta):
     """Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
@@ -156,7 +164,7 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
        `copies`. Then call Follow.
     2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
-       at the source.
+       at the source. Now and then, pass the source's ReadAccess to CopyAccess here.
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
        comes back.
 
@@ -240,5 +248,21 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_mirrors_pb2.MirrorsRenewResponse, _abc.Awaitable[_mirrors_pb2.MirrorsRenewResponse]]:
         """Tells a source that has `silence_ms` that its mirror is still following. Call it several times per `silence_ms`."""
+
+    @_abc_1.abstractmethod
+    def ReadAccess(
+        self,
+        request: _mirrors_pb2.MirrorsReadAccessRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_mirrors_pb2.MirrorsReadAccessResponse, _abc.Awaitable[_mirrors_pb2.MirrorsReadAccessResponse]]:
+        """Returns the revocations that apply to the namespace, and its settings for auditing."""
+
+    @_abc_1.abstractmethod
+    def CopyAccess(
+        self,
+        request: _mirrors_pb2.MirrorsCopyAccessRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_mirrors_pb2.MirrorsCopyAccessResponse, _abc.Awaitable[_mirrors_pb2.MirrorsCopyAccessResponse]]:
+        """Gives a mirror that follows the revocations and audit settings of its source. They stay in force after a promotion."""
 
 def add_MirrorsServicer_to_server(servicer: MirrorsServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -4,7 +4,7 @@ const { execFile } = require("node:child_process");
 const { test } = require("node:test");
 const { promisify } = require("node:util");
 const exact = require("../dist/exact-json");
-const { refusedStatus, start } = require("./fake-node");
+const { failed, refusedStatus, start } = require("./fake-node");
 
 const OPTIONS = { prefix: "a/", ttlMs: 60_000 };
 
@@ -25,6 +25,14 @@ test("a key that cannot be loaded is bypassed, except under write-behind, and ea
   assert.deepEqual(rows, [{ n: 2 }, { n: 1 }]);
   await assert.rejects(client.cache({ ...OPTIONS, writeBehind: true }).getOrLoad(1, load), { reason: "WRONG_TYPE" });
   assert.equal(load.mock.callCount(), 1);
+});
+
+test("a former primary that refuses the read is a miss", async (context) => {
+  const { client, node } = await start(context);
+  node.frames.serve((frame) => frame.answer(frame.keys.map(() => failed("READ_ONLY"))));
+  node.calls.serve(({ respond }) => respond(refusedStatus("WRONG_TYPE")));
+  const loaded = await client.cache(OPTIONS).getOrLoad(1, () => 7);
+  assert.equal(loaded, 7);
 });
 
 test("a loader needs no second slot for another key, and is refused its own key", async (context) => {

@@ -9,8 +9,9 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 from holdfast._shared.jobs.entries import Entry
 from holdfast.client import Client
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, MethodNotSupportedError
 
+from holdfast_worker.mirror.access import copy_access
 from holdfast_worker.mirror.side import KIND, Settings, Side
 from holdfast_worker.procedures import ObstacleError, Tracker
 
@@ -54,6 +55,16 @@ class Clusters:
         except HoldfastError as error:
             error.message = f"the source {name}: {error.message}"
             raise
+
+    async def copy_access(self, source: Side, mirror: Side) -> None:
+        """Copies the source's revocations and audit settings, or warns that an upgrade must end first."""
+        try:
+            await copy_access(source, mirror)
+        except MethodNotSupportedError as error:
+            self.note(
+                f"warning: {mirror.namespace} lacks its source's revocations or `auth namespace` settings"
+                f" until both clusters are upgraded. If you fail over before that, repeat them here: {error}"
+            )
 
     async def job(self, namespace: str) -> Stored | None:
         """Returns the namespace's mirror job, or None if there is none or its settings are invalid."""

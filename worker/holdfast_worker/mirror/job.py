@@ -18,6 +18,7 @@ from holdfast.v1.mirrors_pb2 import MirrorsRenewRequest, MirrorsStatusResponse
 from holdfast.v1.placement_pb2 import Namespace
 
 from holdfast_worker.destinations import Cluster
+from holdfast_worker.mirror.access import copy_access
 from holdfast_worker.mirror.pages import Pace, Pages
 from holdfast_worker.mirror.side import Role, Settings, Side, consumer_in, lag_s
 from holdfast_worker.run import RetryError, Run, StoppedError
@@ -52,6 +53,7 @@ class _Job:
         self._name = f"{run.job.namespace} --from {self._settings.source}"
         self._has_seen_consumer, self._copied_again_at = False, math.inf
         self._is_copying = True
+        self._access_version = 0
 
     async def work(self) -> None:
         if await self._is_following():
@@ -143,7 +145,7 @@ class _Job:
         assert ours is not None, "it follows"
         assert theirs is not None, "it has the consumer"
         pace, problem = Pace.of(theirs), next(iter(pages.problems.values()), self._fenced(theirs.mirror))
-        status = None
+        problem, status = await self._copy_access(source, problem), None
         try:
             # A cluster without its placement leader counts no shards.
             if theirs.shards and ours.shards and (changes := differences(theirs, ours)):
@@ -155,6 +157,16 @@ class _Job:
             problem = problem or f"this cluster cannot check the namespace or copy its settings: {failure}"
         self._report(theirs, backlog_of(consumer, theirs), status, problem)
         return pace
+
+    async def _copy_access(self, source: Side, problem: str) -> str:
+        """Copies the source's revocations, and returns `problem`, or else why they are not copied."""
+        try:
+            self._access_version = await copy_access(source, self._mirror, self._access_version)
+        except MethodNotSupportedError:  # it waits for the end of an upgrade, and a promotion says so
+            pass
+        except HoldfastError as failure:  # the keys continue
+            return problem or f"the source's revocations and audit settings are not copied: {failure}"
+        return problem
 
     def _report(
         self, source: Namespace, backlog: Backlog, status: MirrorsStatusResponse | None, problem: str

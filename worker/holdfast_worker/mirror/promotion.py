@@ -78,7 +78,7 @@ async def promote(
     """
     mirrors = await for_all(_checked(clusters, name, source, planned=planned, force=force) for name in names)
     if planned:
-        await _hand_over([each for each in mirrors if each.is_following])
+        await _hand_over(clusters, [each for each in mirrors if each.is_following])
     await for_all(_promote(clusters, each, force=force) for each in mirrors)
     for each in (each for each in mirrors if each.storing):
         clusters.note(
@@ -203,16 +203,18 @@ async def _check_handover(mirror: Mirror, failure: Exception | None) -> None:
 # ---- steps ----
 
 
-async def _hand_over(mirrors: list[Mirror]) -> None:
+async def _hand_over(clusters: Clusters, mirrors: list[Mirror]) -> None:
     """Fences the sources, and waits until the mirrors and databases have all their writes.
 
     Draining once before the fence keeps the time without writes short.
     """
+    await _copy_access(clusters, mirrors)
     await for_all(map(_drain, mirrors))
     try:
         await for_all(map(_fence, mirrors))
         await for_all(map(_drain, mirrors))
         await for_all(map(_wait_until_stored, mirrors))
+        await _copy_access(clusters, mirrors)
     except (HoldfastError, UnfinishedError) as error:
         if (
             isinstance(error, HoldfastError) and error.field == "role"
@@ -225,6 +227,12 @@ async def _hand_over(mirrors: list[Mirror]) -> None:
         ) from None
     for each in mirrors:
         each.is_drained = each.is_fenced = True
+
+
+async def _copy_access(clusters: Clusters, mirrors: list[Mirror]) -> None:
+    for mirror in mirrors:  # one at a time, because they change the same table
+        assert mirror.source is not None, "it was checked"
+        await clusters.copy_access(mirror.source, mirror.here)
 
 
 async def _drain(mirror: Mirror) -> None:
@@ -256,6 +264,9 @@ async def _promote(clusters: Clusters, mirror: Mirror, *, force: bool) -> None:
     if stored and mirror.source and not mirror.is_fenced:
         with suppress(HoldfastError):
             mirror.is_fenced = not await fence_old_primary(mirror.source, here, stored.settings)
+        if mirror.source.incarnation == stored.settings.incarnation:  # a rebuilt one may have lost some
+            with suppress(HoldfastError):  # --force accepts the loss of what has not arrived
+                await clusters.copy_access(mirror.source, here)
     wait_ms = stored.settings.fence_after_ms if stored and not mirror.is_fenced else 0
     request = MirrorsPromoteRequest(namespace=mirror.name, incomplete=force, wait_ms=wait_ms)
     try:
@@ -274,5 +285,8 @@ async def _promote(clusters: Clusters, mirror: Mirror, *, force: bool) -> None:
             try:
                 await clusters.jobs.change(stored.entry.job, settings=settings, paused=False)
             except HoldfastError as error:
-                clusters.note(f"warning: job {stored.entry.job.path} is not restarted: {error}")
+                raise UnfinishedError(
+                    f"{mirror.name} accepts writes, but its job, which fences the old primary, is not"
+                    f" restarted: {error}. Run this command again"
+                ) from None
     mirror.ranges = status.ranges

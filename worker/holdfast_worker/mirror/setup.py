@@ -14,7 +14,6 @@ from typing import Any, Final, NamedTuple
 from holdfast._shared.jobs import entries
 from holdfast._shared.jobs.records import Job
 from holdfast.errors import HoldfastError, Reason
-from holdfast.v1.access_pb2 import GetAccessRequest, SetNamespaceAccessRequest
 from holdfast.v1.mirrors_pb2 import MirrorsFollowRequest
 from holdfast.v1.placement_pb2 import CreateNamespaceRequest, Namespace, SetNamespaceRequest
 from holdfast.v1.types_pb2 import Consumer
@@ -223,7 +222,7 @@ async def _make_mirror(clusters: Clusters, pair: _Pair, options: MirrorOptions, 
     source = pair.source
     overwrites = options.overwrite and pair.ours is not None and not pair.is_following
     if pair.ours is None:
-        await _create_namespace(clusters, pair)
+        await _create_namespace(pair)
     elif overwrites:
         await _fence_and_save(clusters, pair, pair.ours, save)
     if not pair.is_following:  # changes confirmed by an earlier consumer may be missing here
@@ -239,6 +238,7 @@ async def _make_mirror(clusters: Clusters, pair: _Pair, options: MirrorOptions, 
         timeout_s=source.at_least(STEP_S),
     )
     await _follow(pair, consumer_id=consumer.id, overwrite=overwrites)
+    await clusters.copy_access(source, pair.here)
 
 
 async def _follow(
@@ -251,7 +251,7 @@ async def _follow(
     await pair.here.admin.mirrors_follow(request, timeout_s=pair.here.at_least(STEP_S))
 
 
-async def _create_namespace(clusters: Clusters, pair: _Pair) -> None:
+async def _create_namespace(pair: _Pair) -> None:
     source, here = pair.source, pair.here
     wanted = Namespace()
     wanted.CopyFrom(pair.theirs)
@@ -259,14 +259,6 @@ async def _create_namespace(clusters: Clusters, pair: _Pair) -> None:
         wanted.ClearField(field)
     request = CreateNamespaceRequest(namespace=wanted, cuts=await source.cuts())
     await here.admin.create_namespace(request, timeout_s=here.at_least(STEP_S))
-    try:
-        for access in (await source.admin.get_access(GetAccessRequest())).namespaces:
-            if access.name == here.namespace:
-                await here.admin.set_namespace_access(SetNamespaceAccessRequest(namespace=access))
-    except HoldfastError as error:
-        clusters.note(
-            f"warning: the settings of `holdfast auth namespace {here.namespace}` are not copied: {error}"
-        )
 
 
 async def _fence_and_save(clusters: Clusters, pair: _Pair, ours: Namespace, save: Save) -> None:

@@ -136,9 +136,10 @@ class AccessService:
                 async with asyncio.timeout(min(request.wait_ms, WAIT_MS_MAX) / 1000):
                     await authorizer.reached(known + 1)
         version = authorizer.table.version
-        return pb.ListRevocationsResponse(
-            version=version, keys=() if version == known else authorizer.revoked.keys
-        )
+        if version == known:
+            return pb.ListRevocationsResponse(version=version)
+        keys = authorizer.revoked.keys | authorizer.mirrored.keys_in(request.namespace)
+        return pb.ListRevocationsResponse(version=version, keys=keys)
 
     async def _who_am_i(self, _: Any, call: Call) -> Any:
         caller = call.caller
