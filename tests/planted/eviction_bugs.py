@@ -47,8 +47,8 @@ EVICTION_BUGS = (
         (
             Edit(
                 "holdfast_node.cache.keyspace.eviction",
-                "    if not space.policy.eviction.evicts:  # the policy has changed since they were chosen\n",
-                "    if False:\n",
+                "        if (record := space.pages.get(key)) is not None and space.may_evict(record):\n",
+                "        if (record := space.pages.get(key)) is not None:\n",
             ),
         ),
     ),
@@ -60,8 +60,8 @@ EVICTION_BUGS = (
         (
             Edit(
                 "holdfast_node.cache.keyspace.eviction",
-                "        _turn_hand(space, growth, space.revision + 1, spared)\n",
-                "        space.level >= 4 or _turn_hand(space, growth, space.revision + 1, spared)\n",
+                "        _evict_until_it_fits(space, growth, space.revision + 1, spared)\n",
+                "        space.level >= 4 or _evict_until_it_fits(space, growth, space.revision + 1, spared)\n",
             ),
         ),
     ),

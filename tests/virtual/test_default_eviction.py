@@ -64,6 +64,10 @@ async def test_permanent_keys_stop_at_the_nodes_memory_and_none_is_lost(cluster,
 
     assert "memory" in refusal.message
     assert 250 < len(stored) < 320
+    assert (await fill(client, "later/", 100, 0.05, ttl_ms=HOUR_MS))[1] is None
+    assert await keys_of(client, "later/")
+    with pytest.raises(OutOfSpaceError, match="memory"):
+        await client.put("later/99", bytes(10_000))
     await asyncio.sleep(30)
     assert await keys_of(client, "order/") == stored
 

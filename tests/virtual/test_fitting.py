@@ -4,7 +4,9 @@ import asyncio
 import random
 
 import pytest
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast.errors import Reason
+from holdfast_node.process import server
 from holdfast_node.quotas import memory
 
 from tests.virtual.scenarios import nodes_of, with_cluster
@@ -89,3 +91,24 @@ async def test_a_budget_warns_like_a_quota_and_so_does_a_merge_that_exceeds_it(c
     await cluster.carry_out("MergeShards", group=left.group, other=right.group)
     lowered = await cluster.ask("SetNamespace", name="pages", budget_bytes=1 << 20, dry_run=True)
     assert "Warning: shard" in lowered.explanation
+
+
+@with_cluster(1, is_started=False)
+async def test_finalizing_is_refused_while_the_keys_that_default_would_keep_do_not_fit(cluster, monkeypatch):
+    with monkeypatch.context() as before:
+        before.setattr(server, "LEVEL_MAX", LEVEL_MIN)
+        await cluster.start(init=True)
+    await cluster.nodes[1].stop()
+    await cluster.start()
+    client, rng = await cluster.client(), random.Random(1)
+    for first in range(0, 3000, 500):
+        await client.put_many({f"k{n}": rng.randbytes(900) for n in range(first, first + 500)})
+        await asyncio.sleep(3)
+    await cluster.create("fleet", replicas=1, eviction=NOEVICT, uncompressed=True)
+    await (await cluster.client("fleet")).put_many({f"k{n}": COMMON for n in range(2300)})
+    await asyncio.sleep(5)
+
+    assert "--eviction lru" in (await error_of(cluster.ask("FinalizeUpgrade"))).message
+
+    await cluster.ask("SetNamespace", name="default", eviction_policy="lru")
+    assert (await cluster.ask("FinalizeUpgrade")).changed

@@ -28,7 +28,7 @@ from msgspec.structs import replace
 from holdfast_node import limits
 from holdfast_node.cache import documents
 from holdfast_node.cache.keyspace import tombstones
-from holdfast_node.cache.keyspace.eviction import RECENCY_MAX, RECENCY_NEW, make_room
+from holdfast_node.cache.keyspace.eviction import RECENCY_MAX, RECENCY_NEW, make_room, refusal_by_full_node
 from holdfast_node.cache.keyspace.history import DELETED, PUT, TOUCHED
 from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.keyspace.record import HEADER, HEADER_BYTES, RECORD_OVERHEAD, counted_bytes
@@ -199,10 +199,11 @@ def write(space: Keyspace, op: Op) -> OpResult:
         return result
     if record is not None:
         growth = len(record) - len(old) if old is not None else len(record) + len(key) + RECORD_OVERHEAD
-        if growth > 0 and space.over_budget(growth, old is None):
+        refusal = refusal_by_full_node(space, [(key, record, old)]) if space.policy.kept_bytes_max else None
+        if refusal is None and growth > 0 and space.over_budget(growth, old is None):
             refusal = make_room(space, Size(growth, old is None), Size(counted_bytes(key, record), 1), (key,))
-            if refusal is not None:
-                return refusal
+        if refusal is not None:
+            return refusal
     space.revision = revision
     space.change(event, key, revision, record, old)
     return result
@@ -343,6 +344,9 @@ def _make_room_for(
     events: dict[bytes, int],
 ) -> OpResult | None:
     """Makes room for all writes of a transaction together."""
+    changes = ((key, after[key], before[key]) for key in events)
+    if space.policy.kept_bytes_max and (refusal := refusal_by_full_node(space, changes)):
+        return refusal
     written = growth = kept = new_keys = 0
     for key in events:
         new, old = after[key], before[key]

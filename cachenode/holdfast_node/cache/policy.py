@@ -200,6 +200,8 @@ class Policy(NamedTuple):
         epoch: The settings come from metadata of at least this epoch, so a policy of an earlier epoch cannot
             replace them.
         queue_bytes_max: The size that the nodes' memory allows each queue, or 0 if there is no such bound.
+        kept_bytes_max: Under EXPIRING, the size that full nodes allow the keys without a TTL, or 0 if no node
+            is full.
     """
 
     budget_bytes: int = BUDGET_BYTES_DEFAULT
@@ -213,6 +215,7 @@ class Policy(NamedTuple):
     queue_bytes_max: int = 0
     mirror: Mirror = NO_MIRROR
     device_rules: DeviceRules = NO_RULES
+    kept_bytes_max: int = 0
 
     def with_slice(self, sizes: Iterable[int], budget_bytes: int) -> Policy:
         """Returns the policy with `sizes` as the shard's share of the namespace's limits.
@@ -280,7 +283,7 @@ class MemoryBound(NamedTuple):
         is_by_disk: Whether a disk, rather than memory, caps the budget of a shard that evicts.
         why_no_overwrites: The message for callers when a node has no memory for values that compress worse
             than the current ones.
-        is_full: Whether the budget stops the shard from growing, because kept keys fill one of its nodes.
+        kept_bytes: A cap on the keys without a TTL, in a shard that evicts only the others, or None.
     """
 
     budget_bytes: int | None = None
@@ -291,11 +294,15 @@ class MemoryBound(NamedTuple):
     why_no_growth: str = ""
     is_by_disk: bool = False
     why_no_overwrites: str = ""
-    is_full: bool = False
+    kept_bytes: int | None = None
 
     def refusal(self) -> HoldfastError:
         """Returns the error for a write that does not fit the capped budget."""
         return error(Reason.OUT_OF_SPACE, self.why_no_overwrites or self.why, retry_after_ms=RETRY_AFTER_MS)
+
+    def is_in(self, policy: Policy) -> bool:
+        """Returns whether this bound, and not a setting, is why a state with `policy` runs out of space."""
+        return bool(self.why) and (self.budget_bytes == policy.budget_bytes or policy.kept_bytes_max > 0)
 
     def explained(self, refusal: OpResult) -> OpResult:
         """Returns the refusal with its real cause, because the state knows only about its budget."""
@@ -327,6 +334,8 @@ def wanted_policy(policy: Policy, bound: MemoryBound, sizes: Size) -> Policy:
         policy = policy._replace(budget_bytes=bound.budget_bytes)
     if bound.history_bytes and bound.history_bytes < policy.history_bytes:
         policy = policy._replace(history_bytes=bound.history_bytes)
+    if policy.eviction is Eviction.EXPIRING:
+        policy = policy._replace(kept_bytes_max=bound.kept_bytes or 0)
     if policy.consumers or policy.queue_bytes_max:
         policy = policy._replace(queue_bytes_max=(bound.queue_bytes or 0) if policy.consumers else 0)
     return policy if policy.limit == NO_SIZE else policy.with_slice(sizes, policy.budget_bytes)

@@ -47,8 +47,8 @@ def bound_of(shard: Shard, reports: Reports, shard_count: int) -> MemoryBound:
     """Computes the size limits that keep a shard within the memory and disk of all its nodes."""
     state, before, group = shard.state, shard.memory_bound, shard.entry.group
     full = next(iter([each for each in reports if each[1].is_full]), None)
-    budget, why, is_by_disk = None, "", False
-    eviction, is_full = state.policy.eviction, False
+    budget, kept, why, is_by_disk = None, None, "", False
+    eviction = state.policy.eviction
     if eviction.evicts:
         budgets = _cache_budgets(shard, reports)
         node, report = reports[budgets.index(least := min(budgets))]
@@ -57,10 +57,13 @@ def bound_of(shard: Shard, reports: Reports, shard_count: int) -> MemoryBound:
         is_by_disk = budget is not None and isinstance(report, DiskReport)
     if eviction.keeps and full is not None:
         node, report = full
-        frozen = _frozen_budget(shard, report, shard_count)
-        budget, why, is_full = min(budget or frozen, frozen), report.shortage(node), True
-        is_by_disk = isinstance(report, DiskReport)
+        why = report.shortage(node)
+        if eviction.evicts:
+            kept = _frozen_size(shard, before.kept_bytes, report, shard_count)
+        else:
+            budget = _frozen_size(shard, before.budget_bytes, report, shard_count)
     history = min([report.history_bytes_max for _, report in reports])
+    is_mostly_kept = 2 * state.sizes.kept_share > 1
     return MemoryBound(
         budget,
         _steady(history, state.sizes.history_bytes, before.history_bytes),
@@ -68,21 +71,18 @@ def bound_of(shard: Shard, reports: Reports, shard_count: int) -> MemoryBound:
         why,
         _queue_bound(shard, full[1] if full else None, shard_count),
         is_by_disk=is_by_disk,
-        why_no_overwrites=_why_no_overwrites(group, reports) if eviction.keeps else "",
-        is_full=is_full,
+        why_no_overwrites=_why_no_overwrites(group, reports) if is_mostly_kept else "",
+        kept_bytes=kept,
     )
 
 
-def _frozen_budget(shard: Shard, full: MemoryReport | DiskReport, shard_count: int) -> int:
-    """Returns the budget that stops a shard from growing on a full node.
+def _frozen_size(shard: Shard, before: int | None, full: MemoryReport | DiskReport, shard_count: int) -> int:
+    """Returns the size at which the keys that a shard cannot evict stop growing on a full node.
 
-    The leader keeps its earlier one, so that space freed by deletes can be reused immediately.
+    The leader stays with the size `before`, so that space freed by deletes can be reused immediately.
     """
-    before = shard.memory_bound
-    if shard.is_leader and before.is_full and before.budget_bytes:
-        return before.budget_bytes
     small = int(full.keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
-    return max(shard.state.byte_count, small, 1)
+    return (before if shard.is_leader else None) or max(shard.state.kept().bytes, small, 1)
 
 
 def _why_no_overwrites(group: int, reports: Reports) -> str:

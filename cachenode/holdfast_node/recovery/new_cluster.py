@@ -168,6 +168,8 @@ def _with_shared_settings(space: Namespace, policy: Policy) -> Namespace:
 def _with_policy(space: Namespace, policy: Policy) -> Namespace:
     """Applies the settings that are in a shard's log but that no survivor has received as metadata."""
     space = _with_shared_settings(space, policy)._replace(eviction=policy.eviction)
+    if policy.eviction is Eviction.EXPIRING:
+        space = space.expiring()
     if policy.mirror.is_copy:  # its shards have neither the budget nor the limits of their namespace
         return space
     limits = space.limits._replace(bytes=policy.limit.bytes, keys=policy.limit.keys)

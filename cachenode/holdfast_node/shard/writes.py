@@ -480,7 +480,7 @@ class Writes:
         if not result.error:
             return result
         bound = self._shard.memory_bound
-        if bound.why and bound.budget_bytes == self._shard.state.policy.budget_bytes:
+        if bound.is_in(self._shard.state.policy):
             result = bound.explained(result)
         return self._shard.slices.explained(result)
 

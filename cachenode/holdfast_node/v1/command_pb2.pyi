@@ -253,6 +253,7 @@ class Policy(_message.Message):
     QUEUE_BYTES_MAX_FIELD_NUMBER: _builtins.int
     MIRROR_FIELD_NUMBER: _builtins.int
     DEVICE_RULES_FIELD_NUMBER: _builtins.int
+    KEPT_BYTES_MAX_FIELD_NUMBER: _builtins.int
     budget_bytes: _builtins.int
     """Maximum size of all keys, each counted as len(key) + len(value) + 64. Required, >= 1."""
     eviction: Global___Eviction.ValueType
@@ -271,6 +272,8 @@ class Policy(_message.Message):
     """
     queue_bytes_max: _builtins.int
     """Level 4. What the memory of the nodes allows each queue. 0: no bound."""
+    kept_bytes_max: _builtins.int
+    """Level 9. Under EVICTION_EXPIRING, what full nodes allow the keys without a deadline. 0: no bound."""
     @_builtins.property
     def consumers(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Consumer]:
         """Level 4."""
@@ -299,10 +302,11 @@ class Policy(_message.Message):
         queue_bytes_max: _builtins.int = ...,
         mirror: _types_pb2.Mirror | None = ...,
         device_rules: _types_pb2.DeviceRules | None = ...,
+        kept_bytes_max: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["device_rules", b"device_rules", "mirror", b"mirror"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "device_rules", b"device_rules", "epoch", b"epoch", "eviction", b"eviction", "history_bytes", b"history_bytes", "history_events", b"history_events", "limit_bytes", b"limit_bytes", "limit_keys", b"limit_keys", "mirror", b"mirror", "queue_bytes_max", b"queue_bytes_max", "slice_bytes", b"slice_bytes", "slice_keys", b"slice_keys"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "device_rules", b"device_rules", "epoch", b"epoch", "eviction", b"eviction", "history_bytes", b"history_bytes", "history_events", b"history_events", "kept_bytes_max", b"kept_bytes_max", "limit_bytes", b"limit_bytes", "limit_keys", b"limit_keys", "mirror", b"mirror", "queue_bytes_max", b"queue_bytes_max", "slice_bytes", b"slice_bytes", "slice_keys", b"slice_keys"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

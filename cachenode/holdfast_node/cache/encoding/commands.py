@@ -268,6 +268,7 @@ def policy_message(policy: Policy) -> stored.Policy:
         queue_bytes_max=policy.queue_bytes_max,
         mirror=policy.mirror.message(),
         device_rules=policy.device_rules.message(),
+        kept_bytes_max=policy.kept_bytes_max,
     )
 
 
@@ -285,6 +286,7 @@ def policy_of(message: stored.Policy) -> Policy:
         message.queue_bytes_max,
         Mirror.of(message.mirror),
         DeviceRules.of(message.device_rules),
+        message.kept_bytes_max,
     )
     error = policy.validation_error()
     if error:

@@ -295,7 +295,8 @@ class Image:
         )  # fmt: skip
         digest = hashlib.sha256(repr(fields).encode())
         if self.level:
-            digest.update(b"level %d" % self.level)
+            kept = b" kept %d" % self.policy.kept_bytes_max if self.policy.kept_bytes_max else b""
+            digest.update(b"level %d%b" % (self.level, kept))
         if self.sealed is not None and self.sealed.ahead_ms:
             digest.update(b"ahead %d" % self.sealed.ahead_ms)
         if any(self.policy.limit):

@@ -75,6 +75,23 @@ def make_room(space: Keyspace, growth: Size, written: Size, spared: Collection[b
     return refusal
 
 
+def refusal_by_full_node(
+    space: Keyspace, changes: Iterable[tuple[bytes, bytes | None, bytes | None]]
+) -> OpResult | None:
+    """Returns the error for a write that enlarges the kept keys beyond `kept_bytes_max`, or None.
+
+    `changes` has each key with its new record and its previous one.
+    """
+
+    def kept_bytes(key: bytes, record: bytes | None) -> int:
+        return 0 if record is None or space.may_evict(record) else counted_bytes(key, record)
+
+    growth = sum(kept_bytes(key, new) - kept_bytes(key, old) for key, new, old in changes)
+    if growth <= 0 or space.kept().bytes + growth <= space.policy.kept_bytes_max:
+        return None
+    return OpResult(int(Reason.OUT_OF_SPACE), message="a node has no room for more keys without a TTL")
+
+
 def _least_size(space: Keyspace, growth: Size, spared: Collection[bytes]) -> Size:
     """Returns how large the kept keys and the spared ones are after a write, or nothing if none are kept."""
     if not space.policy.eviction.keeps:

@@ -67,7 +67,7 @@ class _Claim:
         in_flight: The growth from writes that are proposed and have no outcome yet.
         shortfall: The growth that did not fit since the last order.
         waiting: The growth from the waiting write, plus `in_flight`.
-        is_exhausted: Whether kept keys leave no room in the whole namespace for the last write that asked.
+        is_exhausted: Whether kept keys leave no room in the namespace for the whole last write that asked.
     """
 
     ordered: int | None = None
@@ -194,9 +194,9 @@ class SliceHolder:
             return growth > self._available(unit, reachable)
         if not state.policy.eviction.keeps:
             return largest <= self._granted(unit)
-        least = state.kept()[unit] + min(growth, largest)
-        claim.is_exhausted = least > reachable
-        return claim.is_exhausted or least <= self._granted(unit)
+        kept = state.kept()[unit]
+        claim.is_exhausted = kept + largest > reachable
+        return claim.is_exhausted or kept + largest <= self._granted(unit)
 
     def _give_up(self, wait: object) -> None:
         if wait is self._wait:

@@ -77,7 +77,10 @@ async def after_removal(writer: AccessWriter, leading: Leading, node: Node, view
     host = host_of(node.address)
     async with writer.lock:
         change = _change(leading)
-        if own and all(view.keys and own[0] not in view.keys for view in others):
+        # A certificate that names other members may be one that they are about to load.
+        other_hosts = {host_of(view.address) for view in others} - {host}
+        is_shared = any(host_key(each) in own for each in other_hosts)
+        if own and not is_shared and all(view.keys and own[0] not in view.keys for view in others):
             change.revoke(own[0], f"node {node.id} at {node.address}")
         # A member on that host whose certificate is unknown could otherwise be locked out.
         if all(view.keys for view in others if host_of(view.address) == host):

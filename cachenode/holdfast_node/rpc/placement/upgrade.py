@@ -23,6 +23,7 @@ from holdfast_node.node.node import NodeCore
 from holdfast_node.placement.cluster import ids
 from holdfast_node.placement.commands import RaiseLevel
 from holdfast_node.placement.node_messages import StoreLevelOrder
+from holdfast_node.placement.policies.memory_fit import memory_refusal
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler
@@ -80,11 +81,14 @@ class UpgradeCalls:
         ]
         target = max(LEVEL_MAX, *(node.program_level for node in nodes))
         full = [node for node, report in reports.items() if report.disk_full]
+        obstacles = []
+        if target > active:
+            obstacles = [*_obstacles(nodes, target, full)] or _memory_obstacles(leading, target)
         return pb.Upgrade(
             active_level=active,
             next_level=target,
             brings=[text for level, texts in FEATURES.items() if level > active for text in texts],
-            waits_for=_obstacles(nodes, target, full) if target > active else (),
+            waits_for=obstacles,
             nodes=nodes,
             groups_behind=_groups_behind(leading),
             incarnation=self._context.incarnation,
@@ -168,6 +172,16 @@ def _interrupted(exc: HoldfastError) -> HoldfastError:
     """Returns the error for an upgrade that failed after nodes were told to store the feature level."""
     reason = Reason.LEADERSHIP_LOST if exc.reason is Reason.NOT_LEADER else exc.reason
     return error(reason, exc.message.removesuffix(_AGAIN) + _AGAIN, outcome=Outcome.UNKNOWN)
+
+
+def _memory_obstacles(leading: Leading, level: int) -> list[str]:
+    """Returns why the nodes lack the memory for the keys that `level` stops evicting, if they do."""
+    after = leading.state.after(RaiseLevel(level, tuple(leading.state.members())))
+    refusal = memory_refusal(leading.state, after, leading.loads, leading.now_ms)
+    if refusal is None or refusal.reason is not Reason.CONDITION_FAILED:
+        return []
+    remedy = "If they may be lost, run `holdfast namespace set default --eviction lru`"
+    return [f"the namespace default would keep its keys without a TTL, and {refusal.message}. {remedy}"]
 
 
 def _groups_behind(leading: Leading) -> list[int]:

@@ -61,7 +61,8 @@ async def token_for_worker(folder: Path, shape: Shape) -> str | None:
 async def new_token(folder: Path, shape: Shape, description: str) -> str:
     """Creates an administrator token, or raises HoldfastError."""
     async with as_administrator(folder, shape, shape.first) as admin:
-        return (await admin.create_token(CreateTokenRequest(user="admin", description=description))).secret
+        request = CreateTokenRequest(user="admin", description=description, never_expires=True)
+        return (await admin.create_token(request)).secret
 
 
 @asynccontextmanager

@@ -210,6 +210,7 @@ GOLDEN_FIELDS: dict[str, tuple[int, int]] = {
     "Queue.first_revision": (8, 4),
     "Records.refused": (4, 8),
     "Policy.queue_bytes_max": (20, 4),
+    "Policy.kept_bytes_max": (22, 4),
     "Policy.mirror": (15, 11),
     "Head.mirrored": (16, 11),
     "Head.renewed_ms": (17, 4),
