@@ -10,9 +10,10 @@ from pathlib import Path
 import holdfast
 import pytest
 from holdfast import MarkKind
-from holdfast_cli.backup import restore, store
+from holdfast_cli.backup import expiry, restore, store
 from holdfast_cli.commands import CommandError
 
+from tests.certificates import variables
 from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import eventually, running, verified
 from tests.integration.relocation import move
@@ -53,6 +54,9 @@ def test_a_lost_cluster_can_be_restored_onto_more_nodes(tmp_path):
                 all_connected(new)
                 with pytest.raises((TimeoutError, ConnectionError)):
                     client.get("k0001", timeout_s=2)
+                stranger = variables(old.certificates.client("stranger")._asdict())
+                sneak = "user create stranger --role admin --timeout 1s"
+                assert "only admin" in new.run(sneak, None, stranger)["error"]
                 new.run("user create early --role admin")
                 assert new.run(f"backup restore {tmp_path}/backups")["rights_enabled"]
                 assert [user["name"] for user in new.run("user list")] == ["admin", "app"]
@@ -109,7 +113,7 @@ def test_a_restore_that_lacks_nodes_is_refused_before_it_closes_a_namespace(clus
 def test_a_namespace_with_keys_is_not_overwritten(cluster):
     """It can be restored beside itself. The empty target keeps its limits, and its watch cannot continue."""
     assert "is not empty" in command(cluster, f"backup restore {cluster.backup}", 3)["error"]
-    command(cluster, "namespace create beside --max-keys 2 --max-rate 1M --leases --replicas 1")
+    command(cluster, "namespace create beside --max-keys 2 --max-rate 1M --leases --replicas 1 --noevict")
     restore = f"backup restore {cluster.backup} -n default --as beside"
     assert "max-keys 2" in command(cluster, restore, 3)["error"]
     command(cluster, "namespace set beside --max-keys none --max-bytes 1GiB")
@@ -118,8 +122,7 @@ def test_a_namespace_with_keys_is_not_overwritten(cluster):
             assert [first.next().kind, first.next().kind][1] is MarkKind.CAUGHT_UP
         with client.watch(prefix="", from_=first.points) as watch:
             note = command(cluster, restore)["notes"][-1]
-            assert "gets from the backup: eviction expiring" in note
-            assert "3 replicas, no leases" in note
+            assert "gets from the backup: 3 replicas, eviction expiring, no leases" in note
             with pytest.raises(holdfast.RefusedError, match="COMPACTED"):
                 watch.next()
         assert content(client) == KEYS
@@ -163,7 +166,9 @@ def test_late_copies_of_a_restores_requests_change_nothing(cluster, monkeypatch)
     assert content_of(cluster, "twice") == KEYS
 
 
-def test_keys_that_expire_during_a_restore_are_not_counted_as_restored(cluster, monkeypatch):
+def test_expired_keys_stay_expired_and_are_counted_apart(cluster, monkeypatch):
+    """Also those that expire during the restore. The node sees to it, unless the TTLs are restarted."""
+
     async def lasting(steps, *arguments):
         await fill(steps, *arguments)
         await asyncio.to_thread(eventually, lambda: keys_held() == 1, "the key has expired")
@@ -180,7 +185,17 @@ def test_keys_that_expire_during_a_restore_are_not_counted_as_restored(cluster, 
 
     restored = command(cluster, f"backup restore {backup['backup']} -n brief --as outlived")
 
-    assert (restored["keys"], sum(restored["missing_keys"].values())) == (1, backup["keys"] - 1)
+    monkeypatch.undo()
+    assert backup["keys"] == 2, "the key expired before the backup"
+    again = f"backup restore {backup['backup']} -n brief --as"
+    for result in (restored, command(cluster, f"{again} late --dry-run"), command(cluster, f"{again} late")):
+        assert (result["keys"], list(result["expired_keys"].values()), result["missing_keys"]) == (1, [1], {})
+    assert list(content_of(cluster, "late")) == [b"kept"]
+
+    monkeypatch.setattr(expiry.Clock, "stamp_ms", lambda _, image: image.stamp_ms)  # as 0.7.0 sends it
+    command(cluster, f"{again} older")
+    assert list(content_of(cluster, "older")) == [b"kept"]
+    assert command(cluster, f"{again} rescued --restart-ttls")["keys"] == 2
 
 
 @pytest.mark.parametrize("end", ["repeat", "abort"])
@@ -200,7 +215,10 @@ def test_no_client_sees_an_unfinished_restore(cluster, monkeypatch, end):
         content_of(cluster, end, timeout_s=1)
     assert content_of(cluster, "default") == KEYS
     assert f"aborted: {end}" in Holdfast(cluster.endpoints)("cluster", "status").err
-    assert end not in command(cluster, f"backup create {cluster.home}/{end}")["namespaces"]
+    for _ in range(2):
+        meanwhile = command(cluster, f"backup create {cluster.home}/{end} --keep 1")
+    assert (end in meanwhile["namespaces"], meanwhile["deleted"]) == (False, [])
+    assert f"{end} is left out" in meanwhile["warnings"][0]
     assert "being restored" in command(cluster, f"namespace set {end} --budget 1MiB", 3)["error"]
 
     command(cluster, line if end == "repeat" else "backup restore --abort")

@@ -107,18 +107,25 @@ def test_a_restore_keeps_the_consumer_and_tells_it(cluster, consume, tmp_path):
     command(cluster, "namespace create saved")
     consumer = consume("saved", stores=True)
     consumer.cache.Delete(cache_pb2.DeleteRequest(key=consumer.key("k"), delete={"removes": True}), **WAITING)
+    consumer.put("pending")
     page = consumer.page()
-    eventually(lambda: consumer.figures().keys, "a report")
+    eventually(lambda: consumer.figures().keys == 2, "a report")
     backup = command(cluster, f"backup create {tmp_path} -n saved")
     restore = f"backup restore {backup['backup']} -n saved"
 
-    assert "had not stored 1 change" in backup["warnings"][0]
+    assert "had not stored 2 changes" in backup["warnings"][0]
     assert "has consumers" in command(cluster, restore, 3)["error"]
     assert "has consumers" in command(cluster, f"{restore} --dry-run", 3)["error"]
     consumer.set(drop_consumer="c", discard_changes=True)
+    command(cluster, "namespace delete saved --confirm saved")
     assert "keeps changes for c" in command(cluster, restore)["notes"][-1]
     consumer.put("after")
-    assert list(seen(consumer.take())) == ["after"]
+    (new,) = command(cluster, "consumer list -n saved")
+    for known in ({}, {"consumer_id": new["id"]}):
+        reason, message = refusal(lambda known=known: consumer.page(**known))
+        assert (reason, "holdfast consumer resume c -n saved" in message) == (Reason.UNKNOWN_CONSUMER, True)
+    command(cluster, "consumer resume c -n saved")
+    assert sorted(seen(consumer.take())) == ["after", "pending"]
     assert refusal(lambda: consumer.page(consumer_id=page.consumer_id))[0] is Reason.UNKNOWN_CONSUMER
     command(cluster, f"{restore} --as beside")
     assert not command(cluster, "namespace show beside")["consumers"]

@@ -120,7 +120,9 @@ def test_a_cache_that_does_not_fit_evicts_and_lets_the_rest_be_restored(tmp_path
         command.json("namespace", "create", "settings", "--noevict", "--replicas", "1")
         for name, count in sizes.items():
             with holdfast.connect_blocking(cluster.endpoints, namespace=name, timeout_s=60) as client:
-                client.put_many({f"k{number}": VALUE for number in range(count)})
+                ttl = 3600 if name == "cache" else None
+                client.put_many({f"k{number}": VALUE for number in range(count - 1)}, ttl=ttl)
+                client.put("without a ttl", VALUE)
         command.json("backup", "create", backups, "--load", "100")
     with closing(ProcessCluster(tmp_path / "small", nodes=1)) as cluster:
         node, command = cluster.nodes[1], Holdfast(cluster.endpoints)
@@ -134,6 +136,8 @@ def test_a_cache_that_does_not_fit_evicts_and_lets_the_rest_be_restored(tmp_path
 
         with holdfast.connect_blocking(cluster.endpoints, namespace="settings", timeout_s=60) as client:
             assert sum(item.value == VALUE for item in client.scan()) == sizes["settings"]
+        with holdfast.connect_blocking(cluster.endpoints, namespace="cache", timeout_s=60) as client:
+            assert client.get("without a ttl").value == VALUE
     assert restored["missing_keys"].keys() == {"cache"}
     assert restored["keys"] == sum(sizes.values()) - restored["missing_keys"]["cache"] > sizes["settings"]
     assert any("cache lacks" in note for note in restored["notes"])

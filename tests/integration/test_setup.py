@@ -313,7 +313,7 @@ def test_a_crash_during_bootstrap_leaves_no_unprotected_cluster(words, says, tmp
 
 
 def test_only_the_founder_acts_until_the_restore_has_ended(tmp_path):
-    """Others are told to wait, also after an abort. Then the backup's rights count, unless --no-users."""
+    """Others are told to wait, also after an abort. Then the backup's users count, unless --no-users."""
     hosts = Hosts(tmp_path)
     alone, ann = hosts.seeds[0], hosts.certificates.client("ann")
 
@@ -348,8 +348,10 @@ def test_only_the_founder_acts_until_the_restore_has_ended(tmp_path):
         assert (await run("get key", ann))["value"] == "kept"
         assert (await run("get key"))["reason"] == "UNAUTHENTICATED"
 
-        assert not (await restored("off", "off"))["rights_enabled"]
-        assert not (await run("auth whoami", ann))["enabled"]
+        found = await restored("off", "off")
+        assert (found["rights_enabled"], "stays on" in found["notes"][0]) == (True, True)
+        assert (await run("auth whoami", ann))["enabled"]
+        assert (await run("get key", ann))["value"] == "kept"
 
         assert (await restored("keys", "off --no-users"))["rights_enabled"]
         assert (await run("get key"))["value"] == "kept"

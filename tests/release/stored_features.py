@@ -290,7 +290,9 @@ def queues(cluster: ProcessCluster, namespace: str) -> Found:
             }
             found[each.name] |= {"prefix": text(each.prefix), "bytes_max": each.bytes_max}
             for what, refused in (("waiting", False), ("set aside", True)):
-                found[each.name][what] = changes_of(client.changes.take(each.name, refused=refused))
+                found[each.name][what] = changes_of(
+                    client.changes.take(each.name, refused=refused, peek=True)
+                )
     return found
 
 

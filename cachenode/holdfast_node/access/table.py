@@ -8,6 +8,7 @@
     restore          holdfast.v1.Restore: the namespaces that are closed to clients
     restored         the id of the last restore that has ended, and how
     recovered        holdfast_node.v1.RecoveryAttempt: the nodes that recoveries have given up
+    gaps             the consumers that have missed changes; see gaps.py
 
 The placement group replicates the table, and every node has a copy. A table is immutable, and a row is
 decoded only when it is needed. changes.py decides which changes are allowed.
@@ -26,6 +27,7 @@ from holdfast.v1 import access_pb2 as pb
 from holdfast.v1 import backup_pb2
 
 ENABLED, RESTORE, RESTORED, RECOVERED = "enabled", "restore", "restored", "recovered"
+GAPS: Final = "gaps"
 USER, ROLE, TOKEN, NAMESPACE, REVOKED = "user/", "role/", "token/", "namespace/", "revoked/"
 DELETED: Final = "deleted/"
 READ, WRITE = pb.Right.PERMISSION_READ, pb.Right.PERMISSION_WRITE

@@ -23,13 +23,15 @@ from holdfast.errors import Reason, error
 from holdfast.keys import NAMESPACE as NAMESPACE_NAME
 from holdfast.shardmap import Shard
 from holdfast.v1 import backup_pb2 as pb
+from holdfast.v1 import placement_pb2
 
+from holdfast_node.access import gaps
 from holdfast_node.access import table as t
 from holdfast_node.access.authorizer import LOCAL
 from holdfast_node.access.changes import Change
 from holdfast_node.access.table import ENABLED, RESTORE, RESTORED, AccessTable, Rows
 from holdfast_node.backup.refusals import check_covers, not_empty
-from holdfast_node.cache.policy import Consumer, Mirror
+from holdfast_node.cache.policy import Consumer, Mirror, Role
 from holdfast_node.node.access_sync import SPREAD_S
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import namespaces
@@ -51,6 +53,8 @@ ENTRY_BYTES = 256 << 10
 ROW_BYTES_MAX = 256 << 10
 """The size limit for an access row in a backup, which is twice the size of the largest role."""
 _SAVED = (t.USER, t.ROLE, t.TOKEN, t.NAMESPACE, t.REVOKED)
+_ONLY_STRICTER = (t.NAMESPACE, t.REVOKED)
+"""The rows that give nobody a permission, and so stay although the backup lacks them."""
 
 
 def require_restore(table: AccessTable, restore_id: int) -> pb.Restore:
@@ -83,6 +87,26 @@ def _add_rules(catalog: pb.Catalog, spaces: Mapping[str, Namespace]) -> None:
     for message in catalog.namespaces:
         if rules := spaces[message.name].device_rules._replace(is_adopted=False).message():
             message.device_rules.CopyFrom(rules)
+
+
+def restored_namespace(saved: placement_pb2.Namespace, target: Namespace | None, level: int) -> Namespace:
+    """Returns the namespace that replaces `target`. No backup makes a fenced primary take writes again."""
+    mirror = Mirror.of(saved.mirror).after_loss()
+    if target is not None and target.mirror.role == Role.SUPERSEDED:
+        mirror = target.mirror
+    return convert.requested_namespace(saved, level)._replace(
+        mirror=mirror,
+        home=saved.home,
+        consumers=tuple(map(Consumer.of, saved.consumers)),
+        device_rules=DeviceRules.of(saved.device_rules),
+    )
+
+
+def _gap_rows(leading: Leading, name: str) -> Rows:
+    """Returns the row that marks the consumers of a restored namespace, because backups have no queues."""
+    spaces = leading.state.namespaces
+    existing = (each for space in spaces.values() for each in space.consumers)
+    return gaps.with_gaps(leading.state.access, existing, spaces[name].consumers if name in spaces else ())
 
 
 def _check_readable(rows: Rows) -> None:
@@ -143,6 +167,7 @@ class CatalogCalls:
             first_groups=[shard.group for shard in shards.shards],  # any could be a first group
             restore=table.get(RESTORE),
             access_version=table.version,
+            now_ms=context.wall_ms(),
         )
 
     async def _get(self, leading: Leading, _: Any) -> pb.GetCatalogResponse:
@@ -165,6 +190,7 @@ class CatalogCalls:
             map=map_message(leading.controller.map()),
             first_groups=[row.group for row in state.shards.values() if not row.plan],
             restore=state.access.get(RESTORE),
+            now_ms=self._context.wall_ms(),
         )
 
     async def _store_everywhere(self, leading: Leading, restore: pb.Restore) -> None:
@@ -197,12 +223,8 @@ class CatalogCalls:
         return pb.BeginRestoreResponse(restore=restore)
 
     async def _stage(self, leading: Leading, request: pb.StageNamespaceRequest) -> pb.StageNamespaceResponse:
-        namespace = convert.requested_namespace(request.namespace, leading.state.level)._replace(
-            mirror=Mirror.of(request.namespace.mirror).after_loss(),
-            home=request.namespace.home,
-            consumers=tuple(map(Consumer.of, request.namespace.consumers)),
-            device_rules=DeviceRules.of(request.namespace.device_rules),
-        )
+        target = leading.state.namespaces.get(request.namespace.name)
+        namespace = restored_namespace(request.namespace, target, leading.state.level)
         cuts, shard_bytes = tuple(request.cuts), tuple(request.shard_bytes)
         if shard_bytes and len(shard_bytes) != len(cuts) + 1:
             raise invalid("shard_bytes", f"needs {len(cuts) + 1} sizes or none, but has {len(shard_bytes)}")
@@ -226,7 +248,8 @@ class CatalogCalls:
             await self._store_everywhere(leading, restore)
             answer = await self._writer.leader.propose(leading, command._replace(replace=True), dry_run=False)
             restore.replaced.append(namespace.name)
-            await self._writer.commit(leading, {RESTORE: restore.SerializeToString()})
+            rows = {RESTORE: restore.SerializeToString(), **_gap_rows(leading, namespace.name)}
+            await self._writer.commit(leading, rows)
         return pb.StageNamespaceResponse(epoch=answer.epoch, explanation=removed)
 
     async def _check_empty(self, leading: Leading, restore: pb.Restore, name: str) -> None:
@@ -302,10 +325,10 @@ class CatalogCalls:
         self._writer.check_unused(AccessTable(1, change.rows).revoked())
         if catalog.access_enabled:  # until now, anybody could make a user
             others = leading.state.access.rows.keys() - change.rows.keys()
-            others = {key for key in others if not key.startswith(t.REVOKED)}  # newer revocations stay
+            others = {key for key in others if not key.startswith(_ONLY_STRICTER)}
             change.rows |= {key: b"" for key in sorted(others) if key.startswith(kinds)}
-        elif restore.founder_only and request.replace_users:
-            change.rows[ENABLED] = b""
+        elif restore.founder_only:  # access control stays on, so the cluster keeps its administrator
+            change.rows.pop(t.USER + "admin", None)
         change.finish(by_token=False)
         if catalog.access_enabled:
             change.rows[ENABLED] = b"1"

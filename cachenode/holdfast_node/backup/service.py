@@ -113,11 +113,13 @@ class BackupService:
         self, shard: Shard, image: Image, request: pb.ReadShardRequest, call: Call, stale: bool
     ) -> None:
         rest = 100 / min(request.load_percent or LOAD_PERCENT_DEFAULT, 100) - 1
+        stamp_ms = shard.time_ms()
         head = pb.ReadShardResponse(
             shard=shard_message(shard.entry),
             index=shard.group.applied_index,
             revision=image.revision,
-            stamp_ms=shard.time_ms(),
+            stamp_ms=stamp_ms,
+            ahead_ms=max(0, stamp_ms - self._context.wall_ms()),
             keys=image.key_count,
             stale=stale,
             memory_bytes=shard.state.sizes.memory_bytes,
@@ -175,9 +177,11 @@ class BackupService:
 
     async def _write_records(self, request: pb.WriteRecordsRequest, call: Call) -> Any:
         shard = self._shard(request.group)
-        keys = RestoredKeys(
-            list(request.records.places), list(request.records.records), request.stamp_ms, request.revision
-        )
+        stamp_ms = request.stamp_ms
+        if not request.restart_ttls:
+            stamp_ms = max(stamp_ms, self._context.wall_ms())
+        records = request.records
+        keys = RestoredKeys(list(records.places), list(records.records), stamp_ms, request.revision)
         self._check_write(shard, request, keys)
         deadline = max(self._context.now() + PROPOSAL_S, call.deadline)
         outcome = await result_of(partial(shard.propose, partial(encode_restored, keys=keys), deadline))

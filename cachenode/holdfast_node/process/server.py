@@ -258,6 +258,8 @@ async def _open_directory(
     config, joined = await waiting.settle(config, _check_usable, machine)
     if not config.join:
         config = initial_cluster.as_bootstrapped(config)
+    if config.restore and DataDirectory.peek(config.data_dir) is None:
+        config = waiting.protected_for_restore(config)
     shape = [] if config.join else shape_of(first_map(config))
     if config.seeds:  # seeds describe no shards, so they also suit a directory created with [[nodes]]
         shape = DataDirectory.peek_shape(config.data_dir) or shape

@@ -106,6 +106,16 @@ def _as_first_node(config: Config) -> Config:
     return replace(config, node=own.id, nodes=(own,))
 
 
+def protected_for_restore(config: Config) -> Config:
+    """Gives a node that starts with `restore` the access control of `cluster init --restore`."""
+    has_permissions = config.tls_mode == "require"
+    try:
+        _check_can_protect(config, has_permissions=has_permissions, restore=True)
+    except HoldfastError as exc:
+        raise ConfigError("restore", f"cannot be protected: {exc.message}") from None
+    return replace(config, bootstraps_with_access_control=has_permissions)
+
+
 def _check_can_protect(config: Config, *, has_permissions: bool, restore: bool) -> None:
     """Raises HoldfastError if the cluster would start closed even to its own hosts."""
     if has_permissions and config.tls is not None and not config.tls.require_client_cert:

@@ -17,6 +17,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.placement_pb2 import SetNamespaceRequest
 from holdfast.v1.types_pb2 import LEVEL_ANY
 
+from holdfast_node.access import gaps
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.cache.queues.consuming import NEEDS_LEASE
 from holdfast_node.node.node import NodeCore
@@ -59,8 +60,7 @@ class Queues:
 
         An ID is the epoch that created its consumer.
         """
-        now = self._context.now
-        until = min(now() + NEW_CONSUMER_WAIT_S, (now() + call.deadline) / 2)
+        now, until = self._context.now, self._wait_for_news_until(call)
         while True:
             space = self._core.namespaces.get(namespace)
             present = () if space is None else space.consumers
@@ -83,6 +83,19 @@ class Queues:
                 " or the namespace was replaced: changes may be missing"
             )
         raise error(Reason.UNKNOWN_CONSUMER, message, field="consumer")
+
+    async def check_no_gap(self, namespace: str, consumer: Consumer, call: Call) -> None:
+        """Refuses a consumer that has missed changes, unless this node soon hears that it was resumed."""
+        until = self._wait_for_news_until(call)
+        while gaps.has_gap(self._context.authorizer.table, consumer):
+            if self._context.now() >= until:
+                raise gaps.refusal(namespace, consumer)
+            await asyncio.sleep(PAUSE_S)
+            consumer = await self.consumer(namespace, call, name=consumer.name, number=consumer.id)
+
+    def _wait_for_news_until(self, call: Call) -> float:
+        now = self._context.now()
+        return min(now + NEW_CONSUMER_WAIT_S, (now + call.deadline) / 2)
 
     # ---- pages ----
 

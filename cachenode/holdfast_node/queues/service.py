@@ -70,6 +70,8 @@ class ChangesService:
         if call.is_forwarded:  # another node waits for the replicas here
             await self._waits.for_page(request, consumer.id, call.deadline, call)
             return pb.ChangesTakeResponse()
+        if not (request.peek or request.refused or request.release):
+            await self._queues.check_no_gap(namespace, consumer, call)
         confirmed = 0
         if request.receipt or request.refusals:
             receipt = await self._receipt("Take", namespace, request.receipt, call)

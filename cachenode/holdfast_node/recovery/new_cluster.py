@@ -15,6 +15,7 @@ from holdfast._shared.floor import LEVEL_MIN
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.units import Units
 
+from holdfast_node.access import gaps
 from holdfast_node.access.table import RECOVERED, AccessTable
 from holdfast_node.cache.encoding.commands import policy_of
 from holdfast_node.cache.policy import Eviction, Policy
@@ -99,11 +100,22 @@ def new_cluster(outcome: Outcome, attempt: pb.RecoveryAttempt, coordinator: int)
         if entry.namespace not in state.namespaces:
             state.namespaces[entry.namespace] = _namespace(outcome, entry)
 
+    state.access = _with_gaps(state, outcome)
+
     named = {node for shard in state.shards.values() for node in shard.replicas}
     state.nodes = {number: _node(outcome, number) for number in sorted(named | outcome.surveys.keys())}
     state.next_node = min(max(old.next_node, *state.nodes, *attempt.lost) + NODE_JUMP, NODE_ID_MAX + 1)
     highest = max((each.status.revision for each in outcome.held), default=0)
     return NewCluster(state, groups, max(attempt.incarnation, highest + REVISION_JUMP))
+
+
+def _with_gaps(state: PlacementState, outcome: Outcome) -> AccessTable:
+    """Returns the access table with the consumers whose queues may have lost changes."""
+    names = {each.entry.namespace for each in outcome.rebuilt if not each.has_majority}
+    existing = [each for space in state.namespaces.values() for each in space.consumers]
+    lost = [each for name in sorted(names) for each in state.namespaces[name].consumers]
+    table = state.access.changed(gaps.with_gaps(state.access, existing, lost)) if lost else state.access
+    return AccessTable(state.access.version, table.rows)
 
 
 def _groups(outcome: Outcome) -> list[int]:

@@ -160,12 +160,15 @@ def create_backup(
             return await create.create(admin, where, only, load_percent, display.show, salvage=salvage)
 
     folder = call_admin(options, work)
-    backup = inventory.Backup(folder, folder.summary())
-    fields = _fields(backup) | {"warnings": folder.manifest().warnings}
+    backup, manifest = inventory.Backup(folder, folder.summary()), folder.manifest()
+    fields = _fields(backup) | {"warnings": manifest.warnings}
     _warn(*fields["warnings"])
     if not options.is_json:
         note(f"saved and read back: {_summary(fields)}")
         click.echo(folder.shown)
+    if keep and manifest.skipped:
+        _warn("--keep deletes nothing meanwhile, because only older backups have those keys")
+        keep = None
     deleted, warnings, failures = inventory.prune(where, backup, keep) if keep else ([], [], [])
     _warn(*warnings)
     print_result(options, {**fields, "deleted": deleted})
@@ -234,13 +237,18 @@ def verify(options: Options, backup: str, key_file: str | None) -> None:
     help="Replace the cluster's users, roles and tokens with the backup's, and turn access control on if it"
     " is on in the backup.",
 )  # fmt: skip
+@click.option(
+    "--restart-ttls", is_flag=True,
+    help="Give each key the TTL that it had left in the backup. This also brings back keys that have expired"
+    " since, such as sessions and tokens.",
+)  # fmt: skip
 @click.option("--abort", is_flag=True, help="Abort an unfinished restore, and leave its namespaces empty.")
 @_key_option
 @dry_run_option
 @cluster_options
 def restore_backup(
     options: Options, backup: str | None, only: tuple[str, ...], new_name: str | None, other_cluster: bool,
-    no_users: bool, replace_users: bool, abort: bool, key_file: str | None, dry_run: bool,
+    no_users: bool, replace_users: bool, restart_ttls: bool, abort: bool, key_file: str | None, dry_run: bool,
 ) -> None:  # fmt: skip
     """Restores a backup into namespaces that are empty or do not exist yet.
 
@@ -251,7 +259,7 @@ def restore_backup(
     All nodes must be up. After `cluster init --restore`, the command also restores users, roles, tokens and
     the planner's settings.
     """
-    if abort == (backup is not None) or (abort and (dry_run or only)):
+    if abort == (backup is not None) or (abort and (dry_run or only or restart_ttls)):
         raise click.UsageError("give a BACKUP, or --abort alone")
     if new_name is not None and len(only) != 1:
         raise click.UsageError("--as needs exactly one -n")
@@ -276,7 +284,7 @@ def restore_backup(
         with progress_display.ProgressDisplay("restore", is_quiet=True) as display:
             return await restore.restore(
                 admin, folder, names, display.show, partial(open_client, options),
-                other_cluster=other_cluster, users=users, dry_run=dry_run,
+                other_cluster=other_cluster, users=users, restart_ttls=restart_ttls, dry_run=dry_run,
             )  # fmt: skip
 
     fields = call_admin(options, work, continues="" if dry_run else restore.UNFINISHED)

@@ -49,8 +49,19 @@ async def create(
         catalog, images = await imaging.run()
         flaws = [imaging.image_warnings[image] for image in images if image in imaging.image_warnings]
         partial = bool(only or flaws)
-        warnings = (*sources.warnings, *flaws, *_unstored(catalog), *_not_primary(catalog))
-        manifest = Manifest(created_ms, holdfast.__version__, partial, catalog, images, warnings)
+        skipped = () if only else imaging.unfinished_restores
+        warnings = [*sources.warnings, *flaws, *_unstored(catalog), *_not_primary(catalog)]
+        warnings += [f"namespace {name} is left out, because its restore is unfinished" for name in skipped]
+        manifest = Manifest(
+            created_ms,
+            holdfast.__version__,
+            partial,
+            catalog,
+            images,
+            tuple(warnings),
+            imaging.ahead_ms,
+            skipped,
+        )
         verify(folder, manifest)
         folder.finish(manifest)
     await _record(admin, pb.RecordBackupRequest(partial=manifest.partial))
@@ -122,6 +133,7 @@ class _Imaging:
         only: Sequence[str], load_percent: int, show: Show,
     ) -> None:  # fmt: skip
         self.image_warnings: dict[Image, str] = {}  # a warning for each salvaged image
+        self.ahead_ms: dict[int, int] = {}
         self._admin = admin
         self._sources = sources
         self._folder = folder
@@ -133,6 +145,10 @@ class _Imaging:
         self._missing: list[Shard] = []
         self._unread: Shard | None = None  # the shard that the latest step tried to read
         self._known = first
+
+    @property
+    def unfinished_restores(self) -> tuple[str, ...]:
+        return tuple(self._known.restore.staged)
 
     async def run(self) -> tuple[pb.Catalog, tuple[Image, ...]]:
         try:
@@ -227,6 +243,8 @@ class _Imaging:
             raise error(Reason.STOPPED, f"the node at {address} has not sent all of shard {shard.group}")
         image = _described(shard, head, writer)
         self._memory_bytes[image] = head.memory_bytes
+        if head.ahead_ms:
+            self.ahead_ms[shard.group] = head.ahead_ms
         if head.stale:
             self.image_warnings[image] = (
                 f"{_named(shard)} may be STALE: node {replica.node} had no majority for it"

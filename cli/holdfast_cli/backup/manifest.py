@@ -9,7 +9,8 @@ import heapq
 import io
 import itertools
 import json
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from google.protobuf import json_format
@@ -116,6 +117,8 @@ class Manifest(NamedTuple):
     Attributes:
         partial: Whether the backup has only some of the cluster's namespaces, or has salvaged shards.
         warnings: Messages for the operator, such as about data that no majority confirmed.
+        ahead_ms: How far the clock of a shard was ahead of its node's, by group, if it was.
+        skipped: The namespaces that the backup lacks because their restore was unfinished.
     """
 
     created_ms: int
@@ -124,6 +127,8 @@ class Manifest(NamedTuple):
     catalog: pb.Catalog
     images: tuple[Image, ...]
     warnings: tuple[str, ...] = ()
+    ahead_ms: Mapping[int, int] = MappingProxyType({})
+    skipped: tuple[str, ...] = ()
 
     @property
     def namespaces(self) -> list[str]:
@@ -151,6 +156,7 @@ class Manifest(NamedTuple):
         """Encodes the manifest as checksummed JSON. With a key, all but the summary is encrypted."""
         document = self._asdict() | {
             "format": PLAIN_FORMAT,
+            "ahead_ms": {str(group): ahead_ms for group, ahead_ms in self.ahead_ms.items()},
             "catalog": json_format.MessageToDict(self.catalog, preserving_proto_field_name=True),
             "images": [i._asdict() | {"start": i.start.hex(), "end": i.end.hex()} for i in self.images],
         }
@@ -187,7 +193,11 @@ class Manifest(NamedTuple):
         manifest = cls(
             document["created_ms"], document["version"], document["partial"], catalog, tuple(images)
         )
-        return manifest._replace(warnings=tuple(map(str, document.get("warnings", ()))))
+        return manifest._replace(
+            warnings=tuple(map(str, document.get("warnings", ()))),
+            ahead_ms={int(group): int(ms) for group, ms in dict(document.get("ahead_ms", {})).items()},
+            skipped=tuple(map(str, document.get("skipped", ()))),
+        )
 
 
 @contextlib.contextmanager

@@ -20,6 +20,11 @@ def evicts(namespace: Namespace) -> bool:
     return namespace.eviction != namespace.EVICTION_NOEVICT
 
 
+def keeps(namespace: Namespace) -> bool:
+    """Returns whether its keys without a TTL are safe from eviction."""
+    return namespace.eviction != namespace.EVICTION_CLOCK
+
+
 def of_shards(manifest: Manifest, namespace: Namespace) -> list[int]:
     """Divides a namespace's memory between its shards, in proportion to their files."""
     sizes = [image.size if image else 0 for _, image in image_ranges(manifest.images, namespace.name)]
@@ -29,7 +34,10 @@ def of_shards(manifest: Manifest, namespace: Namespace) -> list[int]:
 
 def in_order(manifest: Manifest, namespaces: Iterable[Namespace]) -> list[Namespace]:
     """Sorts namespaces for a restore: large shards are the hardest to place, and caches take what is left."""
-    return sorted(namespaces, key=lambda each: (evicts(each), -max(of_shards(manifest, each), default=0)))
+    return sorted(
+        namespaces,
+        key=lambda each: (evicts(each), not keeps(each), -max(of_shards(manifest, each), default=0)),
+    )
 
 
 def shortage(saved: Catalog, present: Catalog, names: Mapping[str, str], nodes: Sequence[Node]) -> list[str]:

@@ -14,6 +14,10 @@ from holdfast.v1 import access_pb2
 from holdfast.v1 import backup_pb2 as pb
 
 _SETTINGS, _REVOKED = "namespace/", "revoked/"
+STAYS_ON = (
+    "access control stays on, although the backup has it off: give the clients users with `holdfast user"
+    " create`, or admit everybody with `holdfast auth disable`"
+)
 
 
 def should_restore_users(
@@ -61,9 +65,11 @@ def access_after_restore(
         return (users and saved.access_enabled) or known.catalog.access_enabled, []
     if not users:
         return known.catalog.access_enabled, ["the backup's users are left out: see `holdfast user create`"]
-    if saved.access_enabled and "user/admin" not in saved.access:
+    if not saved.access_enabled:
+        return True, [STAYS_ON]
+    if "user/admin" not in saved.access:
         return True, ["the backup has no user admin: afterwards use one of its administrators, or admin.sock"]
-    return saved.access_enabled, []
+    return True, []
 
 
 def namespace_settings(
@@ -77,7 +83,7 @@ def namespace_settings(
     for name, new_name in names.items():
         old = access_pb2.NamespaceAccess.FromString(saved.access.get(_SETTINGS + name, b""))
         own = access_pb2.NamespaceAccess.FromString(present.access.get(_SETTINGS + new_name, b""))
-        if old.audit_writes or old.keep_authors or old.refuse_after_ms:
+        if _SETTINGS + name in saved.access:
             settings.append(
                 access_pb2.NamespaceAccess(
                     name=new_name,

@@ -5,8 +5,8 @@ Invariants:
   possible to create.
 - Clients never see a part of the keys. After a failure the namespaces stay closed, until the restore is
   retried or aborted.
-- A cache that does not fit loses keys, which is no failure. If other keys do not fit, the restore gives its
-  memory back, so that the namespaces that are serving can still grow.
+- Keys that may be evicted are left out if they do not fit, which is no failure. If other keys do not fit,
+  the restore gives its memory back, so that the namespaces that are serving can still grow.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ import asyncio
 import secrets
 import time
 from bisect import bisect_left
-from collections import Counter
-from collections.abc import Collection, Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -33,7 +33,7 @@ from holdfast.v1 import access_pb2, placement_pb2
 from holdfast.v1 import backup_pb2 as pb
 from holdfast_node.backup.refusals import check_covers, not_empty
 
-from holdfast_cli.backup import jobs, limits, memory, permissions
+from holdfast_cli.backup import expiry, jobs, memory, permissions, settings
 from holdfast_cli.backup.manifest import Manifest, image_ranges
 from holdfast_cli.backup.retries import RETRY_TIMEOUT_FACTOR, call_idempotent, with_retries
 from holdfast_cli.backup.store import Folder
@@ -68,6 +68,7 @@ class _Work(NamedTuple):
         users: Whether the backup's users replace the cluster's users.
     """
 
+    clock: expiry.Clock
     folder: Folder
     manifest: Manifest
     names: Mapping[str, str]
@@ -76,7 +77,7 @@ class _Work(NamedTuple):
     jobs_left_out: Collection[str] = ()
 
     def records(self, namespace: str) -> Iterator[tuple[pb.Records, int]]:
-        """Yields a namespace's records in key order, each page with the stamp of its image.
+        """Yields a namespace's records in key order, each page with the time from which its TTLs count.
 
         Raises DamagedBackupError if an image is damaged.
         """
@@ -89,12 +90,12 @@ class _Work(NamedTuple):
         for keys, image in image_ranges(self.manifest.images, namespace):
             assert image is not None, "a manifest has no gap"
             for records in self.folder.read(image):
-                yield _within(records, keys), image.stamp_ms
+                yield _within(records, keys), self.clock.stamp_ms(image)
 
 
 async def restore(
     admin: Connection, folder: Folder, names: Mapping[str, str], show: Show, connect: jobs.Connect, *,
-    other_cluster: bool, users: bool | None, dry_run: bool,
+    other_cluster: bool, users: bool | None, restart_ttls: bool, dry_run: bool,
 ) -> dict[str, Any]:  # fmt: skip
     """Restores the backup in `folder`, and returns the outcome as JSON fields.
 
@@ -117,7 +118,9 @@ async def restore(
     users = permissions.should_restore_users(saved, known, requested=users, is_all=is_all)
     has_permissions, more = permissions.access_after_restore(saved, known, users=users)
     notes += more
-    work = _Work(folder, manifest, names, permissions.namespace_settings(saved, known.catalog, names), users)
+    clock = expiry.Clock(known.now_ms, manifest.ahead_ms, restarts_ttls=restart_ttls)
+    access = permissions.namespace_settings(saved, known.catalog, names)
+    work = _Work(clock, folder, manifest, names, access, users)
     if users:
         permissions.add_settings(saved, work.settings)
     else:
@@ -130,58 +133,88 @@ async def restore(
         )
     check_covers(names.values(), known.restore.staged)
     _check_no_consumers(names.values(), known)
-    steps = _Steps(admin, known)
+    steps = _Steps(admin, known, restarts_ttls=restart_ttls)
     await steps.check_empty(set(names.values()) - {JOBS_NAMESPACE})
-    notes += [] if known.restore.whole_cluster else _keep_limits(work, known.catalog)
-    notes += _keep_consumers(work)
+    notes += _settle_settings(work, known, is_all=is_all)
     shortage = memory.shortage(saved, known.catalog, names, nodes)
     if names.get(JOBS_NAMESPACE) == JOBS_NAMESPACE:
         paths, more = jobs.of_other_namespaces(work.records(JOBS_NAMESPACE), names, saved, known.catalog)
         work, notes = work._replace(jobs_left_out=paths), notes + more
-    keys = sum(len(records.places) for name in names for records, _ in work.records(name))
+    counts = {new_name: _count_keys(work, name) for name, new_name in names.items()}  # this reads all files
     await steps.check_creatable(work)
     if dry_run:
         notes += shortage
+        steps.absent = {name: count.absent(None) for name, count in counts.items()}
     else:
         for text in shortage:  # while there is still time to interrupt it
             note(f"warning: {text}")
-        await steps.run(work, show)
-    notes += [
-        f"namespace {name} lacks at least {count_text(count, 'key')} of the backup: keys expire during a"
-        " restore too, and a cache evicts what does not fit the nodes"
-        for name, count in steps.missing.items()
-    ]
+        await _run(steps, work, show, notes)
+    key_fields, more = _key_fields(sum(count.total for count in counts.values()), steps.absent)
     summary = manifest.summary(folder.key)
     return {
-        "backup": folder.shown, "namespaces": sorted(names.values()),
-        "keys": keys - sum(steps.missing.values()), "missing_keys": steps.missing,
+        "backup": folder.shown, "namespaces": sorted(names.values()), **key_fields,
         "whole_cluster": known.restore.whole_cluster, "users": users, "dry_run": dry_run,
         "rights_enabled": has_permissions,
         "incarnation": summary.incarnation, "created_ms": summary.created_ms, "user_count": summary.users,
-        "access_settings": sorted(each.name for each in work.settings), "notes": notes,
+        "access_settings": sorted(each.name for each in work.settings), "notes": notes + more,
     }  # fmt: skip
 
 
-def _keep_limits(work: _Work, present: pb.Catalog) -> list[str]:
-    """Keeps the limits of target namespaces that already exist, and returns notes for the operator."""
-    targets = {namespace.name: namespace for namespace in present.namespaces}
-    notes = []
-    for saved in work.manifest.catalog.namespaces:
-        if (target := targets.get(work.names.get(saved.name, ""))) is not None:
-            notes += limits.keep_own(saved, target, (records for records, _ in work.records(saved.name)))
-    return notes
+async def _run(steps: _Steps, work: _Work, show: Show, notes: list[str]) -> None:
+    """Runs the restore. If it fails it prints the notes, because a retry finds the settings replaced."""
+    try:
+        await steps.run(work, show)
+    except (CommandError, asyncio.CancelledError):
+        for text in notes:
+            note(text)
+        raise
 
 
-def _keep_consumers(work: _Work) -> list[str]:
-    """Drops the consumers of renamed namespaces, and returns notes about the consumers that stay."""
-    notes = []
-    for saved in work.manifest.catalog.namespaces:
-        if work.names.get(saved.name) != saved.name:
+def _count_keys(work: _Work, namespace: str) -> expiry.KeyCount:
+    count = expiry.KeyCount()
+    for records, stamp_ms in work.records(namespace):
+        count.add(records, stamp_ms)
+    return count
+
+
+def _key_fields(total: int, absent: Mapping[str, tuple[int, int]]) -> tuple[dict[str, Any], list[str]]:
+    """Returns the JSON fields that count the restored, expired and missing keys, and notes on the latter."""
+    expired = {name: count for name, (count, _) in absent.items() if count}
+    missing = {name: count for name, (_, count) in absent.items() if count}
+    notes = [
+        f"namespace {name} is without {count_text(count, 'key')} that expired since the backup. To rescue"
+        " expired keys, restore with --restart-ttls"
+        for name, count in expired.items()
+    ]
+    notes += [
+        f"namespace {name} lacks at least {count_text(count, 'key')} of the backup: a cache evicts what does"
+        " not fit the nodes"
+        for name, count in missing.items()
+    ]
+    keys = total - sum(expired.values()) - sum(missing.values())
+    return {"keys": keys, "expired_keys": expired, "missing_keys": missing}, notes
+
+
+def _settle_settings(work: _Work, known: pb.GetCatalogResponse, *, is_all: bool) -> list[str]:
+    """Gives the backup's namespaces the settings that they will have, and returns notes for the operator."""
+    catalog, is_new = work.manifest.catalog, known.restore.whole_cluster
+    targets = {namespace.name: namespace for namespace in known.catalog.namespaces}
+    notes = settings.of_planner(catalog, known.catalog, is_restored=is_new) if is_all or is_new else []
+    for saved in catalog.namespaces:
+        if (name := work.names.get(saved.name)) is None:
+            continue
+        notes += settings.update_eviction(saved, catalog.feature_level, known.catalog.feature_level)
+        if name != saved.name:  # neither its readers nor the other cluster know of this copy
             saved.ClearField("consumers")
-        elif saved.consumers:
+            saved.ClearField("mirror")
+        if (target := targets.get(name)) is not None:
+            records = (expiry.unexpired(*page) for page in work.records(saved.name))
+            notes += [] if is_new else settings.keep_own(saved, target, records)
+            notes += settings.replaced(saved, target)
+        if saved.consumers:
             notes.append(
-                f"namespace {saved.name} keeps changes for {', '.join(each.name for each in saved.consumers)}"
-                " from now on. Resume or drop these consumers, or their queues fill up"
+                f"namespace {name} keeps changes for {', '.join(each.name for each in saved.consumers)} from"
+                " now on. Resume these consumers or their jobs, or drop them, or their queues fill up"
             )
     return notes
 
@@ -234,12 +267,15 @@ class _Steps:
     """Performs the steps of one restore against the cluster.
 
     Attributes:
-        missing: The number of keys that each namespace lacks at the end, if it lacks any.
+        absent: How many keys of each namespace have expired by the end, and how many others it lacks.
     """
 
-    def __init__(self, admin: Connection, known: pb.GetCatalogResponse) -> None:
-        self.missing: dict[str, int] = {}
-        self._sent: Counter[str] = Counter()
+    def __init__(
+        self, admin: Connection, known: pb.GetCatalogResponse, *, restarts_ttls: bool = False
+    ) -> None:
+        self.absent: dict[str, tuple[int, int]] = {}
+        self._restarts_ttls = restarts_ttls
+        self._sent: defaultdict[str, expiry.KeyCount] = defaultdict(expiry.KeyCount)
         self._full_groups: set[int] = set()
         self._admin = admin
         self._id = secrets.randbits(52) + 1
@@ -293,13 +329,14 @@ class _Steps:
             restored = [each for each in manifest.catalog.namespaces if each.name in names]
             await self._fill_all(work, memory.in_order(manifest, restored), show)
             for saved in restored:
-                if (missing := await self._count_missing(names[saved.name], memory.evicts(saved))) > 0:
-                    self.missing[names[saved.name]] = missing
+                self.absent[names[saved.name]] = await self._count_absent(names[saved.name], saved)
             for each in work.settings:
                 request = access_pb2.SetNamespaceAccessRequest(namespace=each)
                 await call_idempotent(self._admin, Admin.set_namespace_access, request)
             advice = f"it may have finished: see `holdfast cluster health`. If not, {UNFINISHED}"
-            await self.end(pb.EndRestoreRequest(catalog=manifest.catalog, replace_users=work.users))
+            # A cluster that waits for its restore takes the catalog's users anyway.
+            replaces = work.users and not begun.whole_cluster
+            await self.end(pb.EndRestoreRequest(catalog=manifest.catalog, replace_users=replaces))
         except (HoldfastError, CommandError) as exc:
             is_refusal = isinstance(exc, HoldfastError) and exc.reason in _BEFORE_ANY_CHANGE
             # An earlier attempt to begin may have taken effect.
@@ -358,21 +395,30 @@ class _Steps:
         namespace = placement_pb2.Namespace()
         namespace.CopyFrom(saved)
         namespace.name = name
-        if name != saved.name:  # the other cluster knows nothing of this copy
-            namespace.ClearField("mirror")
         await self.stage(namespace, _cuts(manifest, saved.name), memory.of_shards(manifest, saved))
         revision = max(
             time.time_ns() // 1000, *(image.revision + REVISIONS_AFTER_BACKUP for image in manifest.images)
         )
         await self._count(name, revision)  # so that empty shards get the revision too
         total = sum(image.keys for image in manifest.images)
-        write = partial(self._write, name, memory.evicts(saved))
+        write = partial(self._write_all, name, revision, lambda sent: show(sent, total, f"{sent} keys"))
+        if saved.eviction != saved.EVICTION_EXPIRING:
+            await write(work.records(saved.name), evicts=memory.evicts(saved))
+            return
+        for has_ttl in (False, True):  # the keys that may be left out take the room that remains
+            pages = work.records(saved.name)
+            await write(((expiry.by_ttl(page, has_ttl=has_ttl), ms) for page, ms in pages), evicts=has_ttl)
+
+    async def _write_all(
+        self, name: str, revision: int, show: Callable[[int], None], pages: Iterable[tuple[pb.Records, int]],
+        *, evicts: bool,
+    ) -> None:  # fmt: skip
         writing: list[asyncio.Task[None]] = []
         try:
-            for records, stamp_ms in work.records(saved.name):
-                writing.append(asyncio.create_task(write(records, stamp_ms, revision)))
-                self._sent[name] += len(records.places)
-                show(self._sent.total(), total, f"{self._sent.total()} keys")
+            for records, stamp_ms in pages:
+                writing.append(asyncio.create_task(self._write(name, evicts, records, stamp_ms, revision)))
+                self._sent[name].add(records, stamp_ms)
+                show(sum(count.total for count in self._sent.values()))
                 if len(writing) >= WRITES_IN_FLIGHT:
                     await writing.pop(0)
             await asyncio.gather(*writing)
@@ -392,20 +438,21 @@ class _Steps:
             if not place:
                 return keys
 
-    async def _count_missing(self, name: str, evicts: bool) -> int:
-        """Returns how many keys a namespace has lost so far. Its shards may still be evicting."""
+    async def _count_absent(self, name: str, saved: placement_pb2.Namespace) -> tuple[int, int]:
+        """Returns how many keys have expired, and how many others are lost. Shards may still be evicting."""
         try:
-            return self._sent[name] - await self._count(name, revision=0)
+            return self._sent[name].absent(await self._count(name, revision=0))
         except HoldfastError as exc:
             if exc.reason is not Reason.OUT_OF_SPACE:
                 raise
-            return int(evicts)  # a shard cannot be counted while its node is full
+            expired, _ = self._sent[name].absent(None)
+            return expired, int(memory.evicts(saved))  # a shard cannot be counted while its node is full
 
     async def _write(
         self, name: str, evicts: bool, records: pb.Records, stamp_ms: int, revision: int
     ) -> None:
         """Writes records, waiting for room where a node is full. A shard that evicts waits only once."""
-        waited_s = 0.0
+        waited_s, records = 0.0, expiry.unexpired(records, stamp_ms)
         while records.places:
             send = partial(self._send, name, records.places[0], records, stamp_ms, revision)
             try:
@@ -439,7 +486,7 @@ class _Steps:
             raise _refused(f"namespace {name} was deleted during the restore")
         request = pb.WriteRecordsRequest(
             id=self._id, group=shard.group, epoch=self._epoch, records=_within(records, shard.range),
-            stamp_ms=stamp_ms, revision=revision,
+            stamp_ms=stamp_ms, revision=revision, restart_ttls=self._restarts_ttls,
         )  # fmt: skip
         leader = self._admin.at(shard.address_of(shard.leader) or shard.replicas[0].address)
         return shard.range.end, (await leader.write_records(request)).keys

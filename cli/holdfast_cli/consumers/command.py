@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from holdfast_cli.commands import (
+    CommandError,
     InterruptedCommandError,
     Options,
     cluster_options,
@@ -54,6 +55,7 @@ $ holdfast consumer read search
 # Print and confirm changes until Ctrl-C, one JSON object per line
 $ holdfast consumer read search --confirm --follow -o json
 """
+_RESUME = "# Continue after a restore or recovery\n$ holdfast consumer resume search"
 _DROP = "# Remove a consumer, and discard its pending changes\n$ holdfast consumer drop search --discard"
 _COLUMNS: Columns[Consumer] = {
     "CONSUMER": "name",
@@ -77,6 +79,7 @@ def register(root: click.Group) -> None:
     subcommand(group, "create", _CREATE)(create)
     subcommand(group, "list", _LIST)(list_consumers)
     subcommand(group, "read", _READ)(read)
+    subcommand(group, "resume", _RESUME)(resume)
     subcommand(group, "drop", _DROP)(drop)
 
 
@@ -192,6 +195,33 @@ def read(options: Options, name: str, confirm: bool, follow: bool, refused: bool
 
     with suppress(*[InterruptedCommandError] * follow):  # Ctrl-C is the normal end of --follow
         run(connect_and_work())
+
+
+@click.argument("name")
+@namespace_option
+@cluster_options
+def resume(options: Options, name: str, namespace: str) -> None:
+    """Sends a consumer all existing keys again, so that it can continue after it has missed changes.
+
+    Its queue is kept. Keys that were removed in the meantime are absent from the copy, but are no changes.
+    """
+    if _is_of_job(name):
+        raise click.UsageError(
+            f"consumer {name} is named like the consumer of a job: see `holdfast job list`"
+        )
+
+    async def work(client: Client) -> Consumer:
+        consumers = {each.name: each for each in await client.changes.list()}
+        if (old := consumers.get(name)) is None:
+            names = ", ".join(consumers) or "none"
+            raise CommandError(f"namespace {namespace} has no consumer {name}; it has: {names}")
+        return await client.changes.create(
+            name, prefix=old.prefix, stores=old.stores, starts_over=old.starts_over,
+            copy_number=old.copy_number + 1,
+        )  # fmt: skip
+
+    resumed = call_cluster(options, namespace, None, work, writes=True)
+    print_line(options, _settings(resumed), f"consumer {name} gets the existing keys, and then their changes")
 
 
 @click.argument("name")

@@ -10,6 +10,7 @@ from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
 from holdfast.units import Units
+from holdfast_node.access.gaps import has_gap
 from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.encoding.commands import policy_message
 from holdfast_node.cache.policy import Consumer, Eviction, Mirror, Policy, Role
@@ -164,6 +165,20 @@ def test_a_recovery_keeps_settings_that_only_a_shard_has_learned(epoch):
 
     expected = (9000, Eviction.NOEVICT, 0, consumers) if epoch > 5 else (1000, Eviction.CLOCK, 1000, ())
     assert (space.budget_bytes, space.eviction, space.limits.keys, space.consumers) == expected
+
+
+def test_consumers_of_a_rebuilt_range_have_a_gap_until_they_ask_for_a_copy():
+    """Jobs notice it themselves, and a consumer that starts over needs nothing but its new copy."""
+    own = Consumer(3, "search")
+    others = (Consumer(4, "write-behind.users", stores=True), Consumer(5, "index", starts_over=True))
+    policy = policy_message(Policy(epoch=6, consumers=(own, *others)))
+    outcome = outcome_of(survey(1, held(shard(2), policy=policy), epoch=5))
+    table = new_cluster(outcome, ATTEMPT, 1).state.access
+
+    assert has_gap(table, own)
+    assert not any(
+        has_gap(table, each) for each in (*others, own._replace(copy_number=1), own._replace(id=9))
+    )
 
 
 @pytest.mark.parametrize("name", ["default", "new"])
