@@ -585,7 +585,10 @@ class NodeParts:
         self._is_open = True
         self._event_store.serving()
         self.background.run(self._recorder.watch_findings(Gatherer(*sources).once, self._stopping))
-        if interval_s := config.compare_interval_ms / 1000:
+        self._compare_replicas(placement)
+
+    def _compare_replicas(self, placement: PlacementService) -> None:
+        if interval_s := self.config.compare_interval_ms / 1000:
             comparison = Comparison(
                 self._core,
                 self._node.nodes,
