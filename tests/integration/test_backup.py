@@ -122,7 +122,7 @@ def test_a_namespace_with_keys_is_not_overwritten(cluster):
             assert [first.next().kind, first.next().kind][1] is MarkKind.CAUGHT_UP
         with client.watch(prefix="", from_=first.points) as watch:
             note = command(cluster, restore)["notes"][-1]
-            assert "gets from the backup: 3 replicas, eviction expiring, no leases" in note
+            assert "gets from the backup: eviction expiring, 3 replicas, no leases" in note
             with pytest.raises(holdfast.RefusedError, match="COMPACTED"):
                 watch.next()
         assert content(client) == KEYS

@@ -116,7 +116,7 @@ def test_a_cache_that_does_not_fit_evicts_and_lets_the_rest_be_restored(tmp_path
     backups, sizes = str(tmp_path / "backups"), {"cache": 30, "settings": 74}
     with running(tmp_path / "large", nodes=1) as cluster:
         command = Holdfast(cluster.endpoints)
-        command.json("namespace", "create", "cache", "--eviction", "adaptive", "--replicas", "1")
+        command.json("namespace", "create", "cache", "--replicas", "1")
         command.json("namespace", "create", "settings", "--noevict", "--replicas", "1")
         for name, count in sizes.items():
             with holdfast.connect_blocking(cluster.endpoints, namespace=name, timeout_s=60) as client:
