@@ -127,8 +127,8 @@ class Executor:
             elif op.kind == DEVICE_CALL:
                 calls.setdefault(shard, []).append(op)
                 devices.add(op.key)
-            elif (not op.key or op.key[skip] == _RESERVED) and (refusal := self._reserved(batch, op, shard)):
-                batch.refuse((op,), refusal)
+            elif (not op.key or op.key[skip] == _RESERVED) and (harm := self._reserved(batch, op, shard)):
+                batch.refuse((op,), harm)
             elif shard in writes:
                 writes[shard].data.append(encoded)
                 writes[shard].ops.append(op)
