@@ -61,7 +61,8 @@ EVICTION_BUGS = (
             Edit(
                 "holdfast_node.cache.keyspace.eviction",
                 "        _evict_until_it_fits(space, growth, space.revision + 1, spared)\n",
-                "        space.level >= 4 or _evict_until_it_fits(space, growth, space.revision + 1, spared)\n",
+                "        if space.level < 4:\n"
+                "            _evict_until_it_fits(space, growth, space.revision + 1, spared)\n",
             ),
         ),
     ),
