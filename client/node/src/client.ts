@@ -90,6 +90,7 @@ export class Holdfast {
 
   /** The same as `touch`, but returns whether the key exists. */
   async renew(key: t.Bytes, ttlMs: number | "forever", ...options: [t.CallOptions?]): Promise<boolean> {
+    if (ttlMs === undefined) check.invalid("ttlMs", 'is required: give one, or "forever" if the key must never expire');
     const operation = keys.touch(check.key(key), ttlMs === "forever" ? 0 : check.ttlMs(ttlMs, "ttlMs"));
     return (await this.#cluster.submit(operation, check.last(options, check.CALL))).revision > 0n;
   }

@@ -72,7 +72,7 @@ type request struct {
 	Timeout_ms, Bound_ms, After_ms                                                 time.Duration
 	TTL_ms                                                                         *float64
 	If_absent, If_present                                                          bool
-	Cached, Write_behind                                                           bool
+	Cached, Write_behind, Forever                                                  bool
 	Outage_timeout_ms, Absent_ttl_ms, Max_staleness_ms                             float64
 	Max_bypass_loads, Version                                                      int
 	URL                                                                            string
@@ -108,6 +108,9 @@ func options[T any](r request) []T {
 	all = append(all, given(r.If_version)...)
 	if r.TTL_ms != nil {
 		all = append(all, holdfast.TTL(*r.TTL_ms*1e6))
+	}
+	if r.Forever {
+		all = append(all, holdfast.Forever)
 	}
 	if r.Cached {
 		all = append(all, holdfast.Cached(true))

@@ -113,7 +113,7 @@ const operations = {
   increment: (client, { key, ...options }) => client.increment(key, options),
   compare_and_set: (client, { key, revision, value, ...options }) =>
     client.compareAndSet(key, revision, value, options),
-  touch: (client, { key, ttlMs }) => client.touch(key, ttlMs),
+  touch: (client, { key, ttlMs, forever }) => client.touch(key, forever ? "forever" : ttlMs),
   renew: (client, { key, ttlMs }) => client.renew(key, ttlMs),
   remove: (client, { key }) => client.remove(key),
   cache(client, { url, prefix, adapter, ...given }) {
