@@ -11,9 +11,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from holdfast._shared.device_values import PREFIXES, WOULD_DESTROY, record_in
+from holdfast._shared.device_values import PREFIXES, WOULD_DESTROY, has_row, record_in
 from holdfast.errors import Reason
-from holdfast.v1.device_record_pb2 import DeviceRecord
 
 from holdfast_node import limits
 from holdfast_node.cache.keyspace import tombstones
@@ -29,13 +28,15 @@ _WOULD_DESTROY: Final = OpResult(int(Reason.WRONG_TYPE), message=WOULD_DESTROY)
 
 def refusal(space: Keyspace, op: Op, old: bytes, new: bytes | None) -> OpResult | None:
     """Returns why an operation must not turn the record `old` into `new`, or None if it may."""
+    if not _protects(space):
+        return None
     if new is not None and not _is_document(op, new):
-        return _WOULD_DESTROY if _document_in(space, old) else None
+        return _WOULD_DESTROY if record_in(old[HEADER_BYTES:]) else None
     table = space.policy.device_rules.table
     is_removal = new is None or HEADER.unpack_from(new)[2] > 0
     if table is None or not is_removal or not op.key.startswith(table.prefix.encode(), space.key_offset):
         return None
-    if (document := _document_in(space, old)) is None or not _has_row(document):
+    if not has_row(old[HEADER_BYTES:]):
         return None
     message = f"the namespace follows the table {table.name}, which owns this device: delete its row instead"
     return OpResult(int(Reason.INVALID), message=message, field="namespace")
@@ -46,8 +47,8 @@ def keep_version(space: Keyspace, key: bytes, old: bytes) -> None:
 
     These versions get half of the room, so that emptying a namespace leaves some for deleted devices.
     """
-    if 2 * space.tombstones.byte_count < limits.TOMBSTONES_BYTES_MAX:
-        document = _document_in(space, old)
+    if _protects(space) and 2 * space.tombstones.byte_count < limits.TOMBSTONES_BYTES_MAX:
+        document = record_in(old[HEADER_BYTES:])
         if document is not None and document.version:
             tombstones.add(space, key, document.version, is_deleted=False)
 
@@ -59,14 +60,5 @@ def _is_document(op: Op, record: bytes) -> bool:
     return record_in(record[HEADER_BYTES:]) is not None
 
 
-def _document_in(space: Keyspace, record: bytes) -> DeviceRecord | None:
-    """Returns the document in a stored record, or None if it has none that these rules protect."""
-    if space.level < SAFE_DEFAULTS_LEVEL or space.policy.eviction is not Eviction.NOEVICT:
-        return None
-    return record_in(record[HEADER_BYTES:])
-
-
-def _has_row(document: DeviceRecord) -> bool:
-    if document.HasField("row_deleted"):
-        return not document.row_deleted
-    return document.HasField("row_version") and document.desired.json != "{}"
+def _protects(space: Keyspace) -> bool:
+    return space.level >= SAFE_DEFAULTS_LEVEL and space.policy.eviction is Eviction.NOEVICT

@@ -37,8 +37,7 @@ def redacted_error(request: Any, failure: HoldfastError) -> HoldfastError:
         WRITE_OF[type(request)](request)
     except HoldfastError:  # the request is invalid whatever is stored
         return failure
-    # An error about unexpected fields names the stored ones too.
-    if _is_given(request, failure.field) and "unexpected" not in failure.message:
+    if _is_given(request, failure.field):
         return failure
     message = (
         f"{part}: together with the stored values, this write breaks the namespace's schema or a limit."

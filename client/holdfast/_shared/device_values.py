@@ -45,3 +45,12 @@ def record_in(value: bytes) -> DeviceRecord | None:
     except (DecodeError, zlib.error):
         return None
     return record if record.created_ms else None
+
+
+def has_row(value: bytes) -> bool:
+    """Returns whether a key's value is a document whose database row is known to exist."""
+    if (record := record_in(value)) is None:
+        return False
+    if record.HasField("row_deleted"):
+        return not record.row_deleted
+    return record.HasField("row_version") and record.desired.json != "{}"

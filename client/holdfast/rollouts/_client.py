@@ -25,6 +25,7 @@ from holdfast._shared.text import seconds_text
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.rollouts._results import Rollout, RolloutDevice, rollout_of
 from holdfast.v1 import rollouts_pb2 as pb
+from holdfast.v1.devices_pb2 import DeviceSelection
 
 START_S: Final = 600.0
 """The default timeout of `start`, which is the longest that any call may take."""
@@ -103,15 +104,12 @@ class Rollouts:
                 it has the client's timeout to reach the cluster, and then 600 seconds.
 
         Raises:
-            InvalidError: The selection is empty or matches no device, a device would violate the schema, or
-                another rollout overlaps.
+            InvalidError: No device is selected, one would violate the schema, or another rollout overlaps.
         """
         chosen = selection_of(prefix, labels=labels, where=where, differs=differs, silent_for=silent_for)
-        # Until an upgrade is finalized, nodes take an empty selection for all devices, but not an absent one.
-        is_deliberate = flag(all_devices, "all_devices") or chosen.ListFields()
         plan = pb.RolloutPlan(
             desired=patches.dumps(patches.checked(desired, "desired")),
-            selection=chosen if is_deliberate else None,
+            selection=_unless_empty(chosen, all_devices),
             devices=_names(devices),
             growth=None if growth is None else real(growth, "growth"),
             rate=None if rate is None else real(rate, "rate"),
@@ -122,16 +120,16 @@ class Rollouts:
             standing=flag(standing, "standing"),
             **_canary(canary),
         )
-        request = pb.RolloutsStartRequest(
-            name=text(name, "name"), plan=plan, dry_run=flag(dry_run, "dry_run"), all_devices=all_devices
-        )
-        return await self._start(request, timeout_s)
+        request = pb.RolloutsStartRequest(name=text(name, "name"), plan=plan, all_devices=all_devices)
+        return await self._start(request, timeout_s, dry_run=flag(dry_run, "dry_run"))
 
-    async def _start(self, request: pb.RolloutsStartRequest, timeout_s: float | None) -> Rollout:
+    async def _start(
+        self, request: pb.RolloutsStartRequest, timeout_s: float | None, *, dry_run: bool
+    ) -> Rollout:
         if timeout_s is None:  # without a cluster, Start itself would try for minutes
             await self._call(pb.RolloutsListRequest(), None)
             timeout_s = START_S
-        request.request_id = _random_id()
+        request.request_id, request.dry_run = _random_id(), dry_run
         return rollout_of((await self._call(request, timeout_s)).rollout)
 
     async def get(self, name: str, *, timeout_s: float | None = None) -> Rollout:
@@ -235,6 +233,11 @@ class Rollouts:
             waits_s=limit_s if is_start else 0,
         )
         return rpc.response.FromString(answer)
+
+
+def _unless_empty(chosen: DeviceSelection, all_devices: bool) -> DeviceSelection | None:
+    """Leaves out a selection that is empty by mistake. Before finalizing, nodes take it for all devices."""
+    return chosen if flag(all_devices, "all_devices") or chosen.ListFields() else None
 
 
 def _names(devices: Iterable[str] | None) -> list[str]:

@@ -269,3 +269,13 @@ def test_a_decimal_that_would_be_rounded_is_refused(client, digits):
     with pytest.raises(holdfast.InvalidError, match="would be rounded") as refused:
         client.devices.update("d", {"a": [Decimal(digits)]})
     assert (refused.value.field, client.devices.get("d")) == ("desired/a/0", None)
+
+
+def test_an_error_about_an_unexpected_field_quotes_no_other(client):
+    client.devices.update("d", {"a": 1, "secret": 2})
+    client.devices.set_schema(
+        {"anyOf": [{"additionalProperties": False, "properties": {"z": {}}}, {"maxProperties": 1}]}
+    )
+    with pytest.raises(holdfast.InvalidError, match="'a' was unexpected") as refused:
+        client.devices.update("d", {"a": 3})
+    assert "secret" not in refused.value.message

@@ -277,11 +277,14 @@ def _causes(error: Any) -> list[Any]:
 
 
 def _explained(section: str, value: Any, error: Any, suffix: str = "") -> Exception:
+    """Returns an error that quotes only the value at its path, which redaction at the node relies on."""
     first, *others = _causes(error)
     path = _path_of(first, section, value)
     alike = [first, *(each for each in others[:2] if each.instance_path == first.instance_path)]
     messages = dict.fromkeys(getattr(each, "message", str(each)) for each in alike)
     text = patches.printable(", or ".join(messages)).partition(". Adjust configuration")[0]
+    if unexpected := getattr(getattr(first, "kind", None), "unexpected", None):
+        text = patches.printable(f"{text.partition(' (')[0]} ({unexpected[0]!r} was unexpected)")
     if text.startswith("Unknown format"):
         text += " for this draft: write one such as date-time, email, hostname, ipv4 or uri, or a pattern"
     return invalid(
