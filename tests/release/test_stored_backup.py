@@ -91,6 +91,7 @@ class TestRelease030(TestRelease020):
         then, now = steady(record["restored"], LATE), steady(found, LATE)
         for queue in (*then["queues"].values(), *now["queues"].values()):  # ids and revisions are new
             queue |= {"id": 0, "waiting": sorted(queue["waiting"])}
+        then["namespaces"]["default"]["eviction"] = "expiring"  # as when its upgrade is finalized
         if self.release == "0.3.0":
             then["jobs"] = corrected(then["jobs"])
         assert differences(then, now, may_grow=True) == {}
@@ -129,9 +130,11 @@ class TestRelease060(TestRelease050):
     release = "0.6.0"
 
     def test_the_features_of_level_7_are_restored(self, cluster: ProcessCluster, record: Found) -> None:
-        """As the release itself restored them. Devices keep their row versions."""
+        """As the release itself restored them. Devices keep their row versions and partial settings."""
         raised_by_restore = ("version", "revision", "rowRevision", "changed fields")
         then, now = record["restored level 7"], stored_level_7.find(cluster)
+        for when, document in then["plain documents"].items():  # the release made them complete
+            document["isPartial"] = then["documents"][when]["partial"]["isPartial"] = True
 
         assert differences(steady(then, raised_by_restore), steady(now, raised_by_restore)) == {}
 
