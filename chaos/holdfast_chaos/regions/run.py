@@ -230,13 +230,13 @@ class _Operator:
         seen, users = self._seen, self._users
         self._say("\n== The way back is planned, so it loses nothing.")
         await users.finish()
+        # An old primary refuses reads, so these come before the handover.
+        keys_in_us, documents_in_us = await users.content(in_us), await users.documents(in_us)
         await self._command(self._eu, f"mirror promote {NAMESPACE} --planned")
         in_eu = await self._client(self._eu)
         seen.returned = content = await users.content(in_eu)
-        differ = seen.compare("keys of eu and us", content, await users.content(in_us))
-        differ += seen.compare(
-            "devices of eu and us", await users.documents(in_eu), await users.documents(in_us)
-        )
+        differ = seen.compare("keys of eu and us", content, keys_in_us)
+        differ += seen.compare("devices of eu and us", await users.documents(in_eu), documents_in_us)
         seen.counts["keys_compared"] = len(content)
         self._say(f"Of {len(content)} keys and devices, {differ} differ between eu and us.")
         await users.sync_all(in_eu)
