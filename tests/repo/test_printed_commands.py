@@ -47,7 +47,7 @@ def nameless(text: str) -> list[str]:
     found = []
     for match in _pattern().finditer(text):
         if match[1].startswith(BY_ARGUMENT):
-            is_named = re.match(f" {VALUE}", match[2])
+            is_named = re.match(rf" ({VALUE}|NAME\b)", match[2])
         else:
             is_named = re.search(rf" -n {VALUE}|path\}}|\}}/\{{|NAMESPACE/", match[2])
         if not is_named:

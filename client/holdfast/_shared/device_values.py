@@ -20,8 +20,8 @@ Larger ones are not: a node estimates its work from the stored size.
 """
 PREFIXES: Final = (PLAIN, DEFLATED)
 WOULD_DESTROY: Final = (
-    "the key holds a device's document, which this value would destroy: change it with `holdfast device set`"
-    " or Devices.Update, or delete the device first"
+    "the key holds a device's document, which this value would destroy: change it with"
+    " `holdfast device set -n NAMESPACE` or Devices.Update, or delete the device first"
 )
 
 

@@ -471,7 +471,7 @@ class Devices:
         try:
             return patches.parsed(response.schema, "schema") if response.schema else None
         except InvalidError as fault:  # earlier releases stored any value of its key
-            advice = "replace it with `holdfast device schema --file`, or use --remove"
+            advice = "replace it with `holdfast device schema -n NAMESPACE --file`, or use --remove"
             raise invalid("schema", f"the stored one is damaged ({fault.message}): {advice}") from None
 
     async def set_schema(self, schema: Mapping[str, Any] | None, *, timeout_s: float | None = None) -> None:
