@@ -6,6 +6,7 @@ A row prepares its namespace and returns a `Danger`. It names the entrances that
 from __future__ import annotations
 
 import base64
+import json
 from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
@@ -61,10 +62,8 @@ def fleet_with_a_lamp(site):
 
 def table_with_a_lamp(site):
     """Returns the start of the command that follows it."""
-    site.sql(
-        f"CREATE TABLE {site.name} (id text PRIMARY KEY, level int, password_hash text);"
-        f"INSERT INTO {site.name} VALUES ('lamp', 1, 'secret')"
-    )
+    site.sql(f"CREATE TABLE {site.name} (id text PRIMARY KEY, level int, password_hash text)")
+    site.sql(f"INSERT INTO {site.name} VALUES ('lamp', 1, 'secret')")
     site.at_end.callback(stop_following, site)
     return f"follow create {site.name} --install -n {site.name}"
 
@@ -317,6 +316,20 @@ def follow_over_permanent_keys(site):
     )
 
 
+@row("command")
+def write_behind_that_would_skip_the_existing_keys(site):
+    site.create("--noevict").put("order/1", "paid")
+    site.sql(f"CREATE TABLE {site.name} (key text PRIMARY KEY, value text)")
+    line = f"write-behind create {site.name} --prefix order/ --table {site.name} -n {site.name}"
+    return Danger(
+        careless=Call(command=line),
+        remedy="--copy",
+        deliberate=Call(command=f"{line} --copy"),
+        state=lambda: (has_job(site), site.sql(f"SELECT * FROM {site.name}")),
+        meant=(True, [("1", "paid")]),
+    )
+
+
 # ---- a call succeeds only if it has done what its name says ----
 
 
@@ -391,5 +404,32 @@ def revocation_that_no_node_would_enforce(site):
             ("Access/RevokeCertificate", {**fields, "bridges_only": True}), command=f"{line} --bridges-only"
         ),
         state=lambda: fields["key"] in [each.key for each in site.ask("Access/ListRevocations").revocations],
+        meant=True,
+    )
+
+
+# ---- a copy keeps what the original knew ----
+
+
+@row(*STUBS, "sdk", "command")
+def read_of_a_queue_that_a_restore_has_lost(site):
+    """The state is whether the reader has received the change that was pending."""
+    client = site.create()
+    client.changes.create("search")
+    client.put("order/1", "paid")
+    backup = json.loads(site.run(f"backup create {site.folder} -n {site.name} -o json"))["backup"]
+    site.run(f"consumer drop search --discard -n {site.name}")
+    site.run(f"namespace delete {site.name} --confirm {site.name}")
+    site.run(f"backup restore {backup} -n {site.name}")
+    resume = f"consumer resume search -n {site.name}"
+    return Danger(
+        careless=Call(
+            ("Changes/Take", {"namespace": site.name, "consumer": "search", "wait_ms": 10_000}),
+            lambda: client.changes.take("search", wait_s=10).changes,
+            f"consumer read search --confirm -n {site.name}",
+        ),
+        remedy=f"holdfast {resume}",
+        clear_the_way=lambda: site.run(resume),
+        state=lambda: "order/1" in str(site.answer),
         meant=True,
     )

@@ -57,10 +57,10 @@ class Site:
         client = holdfast.connect_blocking(self.cluster.endpoints, namespace=self.name, timeout_s=TIMEOUT_S)
         return self.at_end.enter_context(client)
 
-    def sql(self, script):
-        """Runs statements in the worker's database."""
-        with closing(sqlite3.connect(self._database, timeout=TIMEOUT_S)) as connection:
-            connection.executescript(script)
+    def sql(self, statement):
+        """Runs a statement in the worker's database, and returns its rows."""
+        with closing(sqlite3.connect(self._database, timeout=TIMEOUT_S)) as connection, connection:
+            return connection.execute(statement).fetchall()
 
     def key(self, key):
         return {"namespace": self.name, "key": key}

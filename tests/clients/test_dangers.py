@@ -29,8 +29,9 @@ CASES = [
 
 @contextmanager
 def working(cluster, database, names):
-    """Runs a worker that lets each namespace follow the table of its name."""
+    """Runs a worker that lets each namespace follow or write the table of its name."""
     permitted = "".join(f'follow.{name} = ["{name}"]\n' for name in names)
+    permitted += 'namespaces = ["*"]\n'
     config = database.with_name("worker.toml")
     config.write_text(f'[destinations.default]\nurl = "sqlite:///{database}"\n{permitted}')
     words = ["worker", "--config", str(config), "--endpoints", cluster.endpoints, "--http", "127.0.0.1:0"]
