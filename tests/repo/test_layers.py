@@ -146,6 +146,7 @@ STOPS_AT = {
         "holdfast_worker.*",
         "holdfast._shared.jobs.*",
         "holdfast._admin.jobs",
+        "holdfast_cli.data.written_keys",
         "holdfast_cli.jobs.*",
         "holdfast_cli.follow.managing",
         "holdfast_cli.follow.settings",
