@@ -183,7 +183,7 @@ def test_a_planned_promotion_leaves_no_key_unclear(regions):
     eu("namespace create level")
     eu.sql("CREATE TABLE level (key TEXT PRIMARY KEY, value TEXT CHECK (value <> 'bad'), other INT)")
     eu.write("level", waits=False, early="v1")
-    eu.create("level")
+    eu.create("level", "--no-copy")
     eu.write("level", waits=False, discarded="bad")
     eu.write("level", evicted="v1", kept="v1")
     eventually(lambda: "CHECK" in eu("write-behind refused level"), "the write is refused")
