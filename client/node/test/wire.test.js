@@ -74,7 +74,7 @@ test("a write has the canonical bytes", () => {
     [keys.put("k", "é", { ifRevision: 0n }), { put: { value: Buffer.from("é"), ifRevision: 0 } }],
     [keys.put("k", long.value, long), { put: long }],
     [keys.remove("k", {}), { delete: {} }],
-    [keys.increment("k", { by: 0n, initial: -5n, minimum: 0n }), { increment: { initial: -5, minimum: 0 } }],
+    [keys.increment("k", { by: 0n, initial: -5n, minimum: 0n }), { increment: { by: 0, initial: -5, minimum: 0 } }],
     [keys.touch("k", 0), { touch: { ttlMs: 0 } }],
     [keys.txn(compares, steps, otherwise), { txn }],
   ]) {
