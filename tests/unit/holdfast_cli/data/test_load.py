@@ -102,6 +102,18 @@ def test_the_most_serious_outcome_is_the_exit_code():
     assert "1 with unknown outcome" in unknown.stderr
 
 
+def test_a_load_that_cannot_rule_out_evictions_has_an_unknown_outcome():
+    """Like a tenant, the fake cannot ask for the counters, so the keys are read back."""
+    console = Console()
+    console.fake.backend.is_evicting = True
+    checked = console.run("load", "-", stdin=ROWS)
+    console.fake.fail_next("get", Reason.PERMISSION_DENIED)
+    unchecked = console.run("load", "-", stdin=ROWS)
+
+    assert (checked.exit_code, unchecked.exit_code) == (0, 4)
+    assert "needs the permission read" in unchecked.stderr
+
+
 def test_errors_with_the_same_cause_are_reported_once():
     """The first lines are named, the others counted, so that a wrong file does not fill the terminal."""
     result = Console().run("load", "-", stdin=ROWS + "nope\n" * 1000)
