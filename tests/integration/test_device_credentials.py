@@ -202,3 +202,25 @@ def test_a_revoked_device_stays_out_after_a_restore_and_the_others_stay_in(clust
             "OK",
         ]
         assert status(stub.Get, pb.DevicesGetRequest(namespace="hashed", device=LONGEST), kept) == "OK"
+
+
+def test_restored_users_get_no_later_namespace_and_learn_of_their_revocation(cluster):
+    """The backup leaves out both the namespace that is replaced and those that stay."""
+    backups = cluster.home / "partial"
+    cluster.run("namespace create shop --replicas 1")
+    cluster.user("alice", "read -n shop", "read -n hashed")
+    cluster.run(f"backup create {backups} -n other")
+    for line in (
+        "user delete alice",
+        "namespace delete shop --confirm shop",
+        "namespace create shop --replicas 1",
+    ):
+        cluster.run(line)
+
+    (folder,) = (each.parent for each in backups.rglob("manifest*"))
+    notes = cluster.run(f"backup restore {folder} -n other --as third --replace-users")["notes"]
+
+    assert [right["namespace"] for right in cluster.run("role show alice")["rights"]] == ["hashed"]
+    assert any("role alice is restored without read in shop" in note for note in notes)
+    (advice,) = (note for note in notes if "user alice" in note)
+    cluster.run(advice.split("`")[1].removeprefix("holdfast "))

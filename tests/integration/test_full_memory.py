@@ -131,7 +131,7 @@ def test_a_cache_that_does_not_fit_evicts_and_lets_the_rest_be_restored(tmp_path
         cluster.start(init=True)
 
         warning = command.json("backup", "restore", backups, "--dry-run")["notes"][-1]
-        assert "may not fit: the replicas that never evict took 74.0 MiB" in warning
+        assert "and then fails: the keys that are never evicted took 75.0 MiB" in warning
         restored = command.json("backup", "restore", backups)
 
         with holdfast.connect_blocking(cluster.endpoints, namespace="settings", timeout_s=60) as client:

@@ -312,6 +312,22 @@ def test_a_crash_during_bootstrap_leaves_no_unprotected_cluster(words, says, tmp
     hosts.play(scenario)
 
 
+def test_a_node_that_asks_for_no_certificates_does_not_start_for_a_restore(tmp_path):
+    """Only the certificate of admin could restore it. The refusal leaves no cluster behind."""
+    hosts = Hosts(tmp_path)
+    own, tls = hosts.seeds[0], {**hosts.files, "require_client_cert": False}
+    raw = {"cluster_id": "test", "node": 1, "nodes": [{"id": 1, "address": own}], "tls": tls}
+    config = from_mapping({**raw, "data_dir": str(hosts.data(0)), "restore": True})
+
+    async def scenario() -> None:
+        stop = asyncio.Event()
+        with pytest.raises(server.StartRefusedError, match="require_client_cert = true until the restore"):
+            await server.run(config, stop=stop, ready=stop.set)
+
+    hosts.play(scenario)
+    assert DataDirectory.peek(hosts.data(0)) is None
+
+
 def test_only_the_founder_acts_until_the_restore_has_ended(tmp_path):
     """Others are told to wait, also after an abort. Then the backup's users count, unless --no-users."""
     hosts = Hosts(tmp_path)

@@ -162,7 +162,7 @@ class Change:
             if rights := [right for right in role.rights if right.namespace == name]:
                 kept = [right for right in role.rights if right.namespace != name]
                 self._put(ROLE, role.name, pb.Role(name=role.name, rights=kept))
-                removed.append(f"role {role.name} ({', '.join(map(_right_text, rights))})")
+                removed.append(f"role {role.name} ({', '.join(map(right_text, rights))})")
         if NAMESPACE + name in self._table.rows:
             self.rows[NAMESPACE + name] = b""
             removed.append(f"the settings of `holdfast auth namespace {name}`")
@@ -475,7 +475,7 @@ def without_hash(token: pb.ApiToken) -> pb.ApiToken:
     return token
 
 
-def _right_text(right: pb.Right) -> str:
+def right_text(right: pb.Right) -> str:
     permission = pb.Right.Permission.Name(right.permission).removeprefix("PERMISSION_").lower()
     prefix = right.prefix.decode(errors="backslashreplace")
     return f"{permission} on {prefix[:80]!r}" if prefix else permission

@@ -30,6 +30,7 @@ from holdfast_node.access import table as t
 from holdfast_node.access.authorizer import LOCAL
 from holdfast_node.access.changes import Change
 from holdfast_node.access.table import ENABLED, RESTORE, RESTORED, AccessTable, Rows
+from holdfast_node.backup import users
 from holdfast_node.backup.refusals import check_covers, not_empty
 from holdfast_node.cache.policy import Consumer, Mirror, Role
 from holdfast_node.node.access_sync import SPREAD_S
@@ -79,7 +80,7 @@ async def cluster_known_for(call: Call, context: NodeContext) -> None:
 
 
 def _saved_rows(table: AccessTable) -> dict[str, bytes]:
-    return {key: row for key, row in table.rows.items() if key.startswith(_SAVED)}
+    return {key: row for key, row in table.rows.items() if key.startswith((*_SAVED, t.DELETED))}
 
 
 def _add_rules(catalog: pb.Catalog, spaces: Mapping[str, Namespace]) -> None:
@@ -321,7 +322,10 @@ class CatalogCalls:
         kinds = tuple(kind for kind in _SAVED if is_new or kind != t.NAMESPACE)
         change = Change(leading.state.access, (), leading.now_ms)
         change.rows = {key: row for key, row in catalog.access.items() if key.startswith(kinds)}
-        _check_readable(change.rows)
+        _check_readable(catalog.access)
+        users.check_deleted_users(catalog, leading.state.access.rows, leading.now_ms)
+        homes = {name: space.home for name, space in leading.state.namespaces.items()}
+        change.rows |= users.fit_permissions(catalog, leading.state.access.rows, homes).rows
         self._writer.check_unused(AccessTable(1, change.rows).revoked())
         if catalog.access_enabled:  # until now, anybody could make a user
             others = leading.state.access.rows.keys() - change.rows.keys()

@@ -19,6 +19,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Replica, Shard
 from holdfast.v1 import backup_pb2 as pb
 from holdfast.v1.types_pb2 import Mirror
+from holdfast_node.backup.users import record_absent
 
 from holdfast_cli.backup.manifest import Image, Manifest, image_ranges
 from holdfast_cli.backup.retries import with_retries
@@ -202,6 +203,7 @@ class _Imaging:
         for name in set(self._only).difference(shards.namespaces()):
             raise error(Reason.UNKNOWN_NAMESPACE, f"the cluster has no namespace {name!r}")
         for space in [s for s in spaces if s.name in staged or (self._only and s.name not in self._only)]:
+            record_absent(known.catalog, space)
             spaces.remove(space)
         new = set(known.first_groups).difference(self._known.first_groups)
         created_again = {shard.namespace for shard in shards.shards if shard.group in new}

@@ -9,6 +9,7 @@ from itertools import compress
 
 from holdfast.v1 import backup_pb2 as pb
 from holdfast_node.cache.keyspace.record import HEADER
+from holdfast_node.limits import KEY_MEMORY_BYTES
 
 from holdfast_cli.backup.manifest import Image
 
@@ -43,9 +44,17 @@ class KeyCount:
         self.total = 0
         self._dead = 0
         self._due: Counter[int] = Counter()  # by the second in which they expire
+        self._bytes = self._permanent_bytes = 0
+
+    @property
+    def permanent_share(self) -> float:
+        """Estimates which share of the keys' memory goes to those without a TTL."""
+        return self._permanent_bytes / max(1, self._bytes)
 
     def add(self, records: pb.Records, stamp_ms: int) -> None:
         self.total += len(records.places)
+        self._bytes += _memory_bytes(records)
+        self._permanent_bytes += _memory_bytes(by_ttl(records, has_ttl=False))
         now_ms = _elapsed_ms()
         for deadline_ms in filter(None, _deadlines(records)):
             if (ttl_ms := deadline_ms - stamp_ms) <= 0:
@@ -83,6 +92,10 @@ def _selected(records: pb.Records, selectors: list[bool]) -> pb.Records:
     return pb.Records(
         places=compress(records.places, selectors), records=compress(records.records, selectors)
     )
+
+
+def _memory_bytes(records: pb.Records) -> int:
+    return records.ByteSize() + KEY_MEMORY_BYTES * len(records.places)
 
 
 def _deadlines(records: pb.Records) -> Iterator[int]:

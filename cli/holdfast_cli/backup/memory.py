@@ -40,22 +40,40 @@ def in_order(manifest: Manifest, namespaces: Iterable[Namespace]) -> list[Namesp
     )
 
 
-def shortage(saved: Catalog, present: Catalog, names: Mapping[str, str], nodes: Sequence[Node]) -> list[str]:
+def shortage(
+    saved: Catalog, present: Catalog, names: Mapping[str, str], nodes: Sequence[Node],
+    permanent_shares: Mapping[str, float],
+) -> list[str]:  # fmt: skip
     """Returns a warning if the nodes seem too small for the restored keys beside their own.
 
-    It is no reason to refuse, because the keys may have been packed badly when they were saved.
+    `permanent_shares` has the share of each restored namespace's memory that its keys without a TTL take.
+    A shortage is no reason to refuse, because the keys may have been packed badly when they were saved.
     """
-    restored = [each for each in saved.namespaces if each.name in names]
-    namespaces = restored + [each for each in present.namespaces if each.name not in names.values()]
     if not all(node.memory_limit_bytes for node in nodes):
         return []
-    kept = [each for each in namespaces if not evicts(each)]
-    if not all(map(evicts, restored)) and (excess := _excess(kept, nodes, KEPT_SHARE)):
-        advice = "Give them more memory, or add nodes"
-        return [f"the restore may not fit: the replicas that never evict {excess}. {advice}"]
-    if len(kept) < len(namespaces) and (excess := _excess(namespaces, nodes, 1)):
-        return [f"caches may lose keys: all replicas {excess}"]
-    return []
+    restored = [each for each in saved.namespaces if each.name in names]
+    others = [each for each in present.namespaces if each.name not in names.values()]
+    kept = [_never_evicted(each, permanent_shares[each.name]) for each in restored]
+    must_fit = any(each.memory_bytes for each in kept)
+    kept += [each for each in others if not evicts(each)]
+    advice = "Give them more memory, or add nodes"
+    if must_fit and (excess := _excess(kept, nodes, KEPT_SHARE)):
+        return [
+            f"the restore may not fit, and then fails: the keys that are never evicted {excess}. {advice}"
+        ]
+    if not any(map(evicts, restored + others)) or not (excess := _excess(restored + others, nodes, 1)):
+        return []
+    if must_fit and any(evicts(each) and keeps(each) for each in others):  # their shares are not known
+        risk = "caches may lose keys, and the restore fails if too few of the present keys have a TTL"
+        return [f"{risk}: all replicas {excess}. {advice}"]
+    return [f"caches may lose keys: all replicas {excess}"]
+
+
+def _never_evicted(namespace: Namespace, permanent_share: float) -> Namespace:
+    """Returns the replicas and the memory of those keys of a namespace that it never evicts."""
+    share = permanent_share if keeps(namespace) else 0
+    memory_bytes = int(share * namespace.memory_bytes) if evicts(namespace) else namespace.memory_bytes
+    return Namespace(replicas=namespace.replicas, memory_bytes=memory_bytes)
 
 
 def _excess(namespaces: Sequence[Namespace], nodes: Sequence[Node], share: float) -> str:

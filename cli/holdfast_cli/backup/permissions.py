@@ -12,8 +12,9 @@ from collections.abc import Mapping
 from holdfast.errors import Reason, error
 from holdfast.v1 import access_pb2
 from holdfast.v1 import backup_pb2 as pb
+from holdfast_node.backup.users import check_deleted_users, fit_permissions
 
-_SETTINGS, _REVOKED = "namespace/", "revoked/"
+_SETTINGS, _REVOKED, _DELETED = "namespace/", "revoked/", "deleted/"
 STAYS_ON = (
     "access control stays on, although the backup has it off: give the clients users with `holdfast user"
     " create`, or admit everybody with `holdfast auth disable`"
@@ -35,7 +36,7 @@ def should_restore_users(
         return True
     # Within one incarnation of a cluster, any difference is a deliberate change made since the backup.
     is_other = (saved.cluster_id, saved.incarnation or 1) != (present.cluster_id, present.incarnation)
-    access_keys = (key for key in saved.access if not key.startswith(_SETTINGS))
+    access_keys = (key for key in saved.access if not key.startswith((_SETTINGS, _DELETED)))
     if saved.access_enabled and not present.access_enabled:
         risk = (
             "the backup has access control on and this cluster has it off, so anyone could read the restored"
@@ -70,6 +71,19 @@ def access_after_restore(
     if "user/admin" not in saved.access:
         return True, ["the backup has no user admin: afterwards use one of its administrators, or admin.sock"]
     return True, []
+
+
+def fit_users(saved: pb.Catalog, known: pb.GetCatalogResponse, names: Mapping[str, str]) -> list[str]:
+    """Changes the backup's roles as the cluster will, and returns notes on what its users lack afterwards.
+
+    Raises HoldfastError if the cluster would refuse these users at the end of the restore.
+    """
+    present = known.catalog
+    homes = {each.name: each.home for each in present.namespaces}
+    homes |= {names[each.name]: each.home for each in saved.namespaces if each.name in names}
+    fitted = fit_permissions(saved, present.access, homes)
+    saved.access.update(fitted.rows)
+    return fitted.notes + check_deleted_users(saved, present.access, known.now_ms)
 
 
 def namespace_settings(

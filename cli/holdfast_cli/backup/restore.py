@@ -123,6 +123,7 @@ async def restore(
     work = _Work(clock, folder, manifest, names, access, users)
     if users:
         permissions.add_settings(saved, work.settings)
+        notes += permissions.fit_users(saved, known, names)
     else:
         saved.ClearField("access")
         saved.access_enabled = False
@@ -136,11 +137,12 @@ async def restore(
     steps = _Steps(admin, known, restarts_ttls=restart_ttls)
     await steps.check_empty(set(names.values()) - {JOBS_NAMESPACE})
     notes += _settle_settings(work, known, is_all=is_all)
-    shortage = memory.shortage(saved, known.catalog, names, nodes)
     if names.get(JOBS_NAMESPACE) == JOBS_NAMESPACE:
         paths, more = jobs.of_other_namespaces(work.records(JOBS_NAMESPACE), names, saved, known.catalog)
         work, notes = work._replace(jobs_left_out=paths), notes + more
     counts = {new_name: _count_keys(work, name) for name, new_name in names.items()}  # this reads all files
+    shares = {name: counts[new_name].permanent_share for name, new_name in names.items()}
+    shortage = memory.shortage(saved, known.catalog, names, nodes, shares)
     await steps.check_creatable(work)
     if dry_run:
         notes += shortage
