@@ -158,8 +158,9 @@ def test_a_mirror_gets_keys_devices_and_settings_and_then_each_change(regions):
         assert fleet.devices.get("d1").desired == {"mode": "off"}
         assert fleet.devices.get_schema() == {"type": "object"}
     eventually(lambda: us("namespace show shop")["budget_bytes"] == 100 << 20, "the settings arrive")
-    assert "this is a mirror" in us("namespace set shop --budget 1GiB --dry-run")["explanation"]
-    assert "this is a mirror" not in us("namespace set shop --replicas 1 --dry-run")["explanation"]
+    assert "change them at its primary" in us.refuses("namespace set shop --budget 1GiB")
+    us("namespace set shop --replicas 1 --dry-run")
+    eventually(lambda: us.status("shop")["warning"] is None, "the job reports its copy of the revocations")
     assert us("namespace show shop")["leases"]
     assert us("namespace show shop")["max_keys"] == 100_000
     assert us.is_read_only("shop")
@@ -291,6 +292,9 @@ def test_what_was_revoked_at_the_source_stays_out_after_a_failover(regions):
     eu("auth namespace lamps --audit-writes")
     eventually(lambda: admitted() == {"leaked", "kept"}, "the revocation arrives")
     eventually(lambda: us("auth status")["namespaces"], "the setting arrives")
+    us("certs unrevoke --device stolen")
+    eventually(lambda: us("certs revoked"), "a mirror that follows gets the revocation again")
+    eventually(lambda: admitted() == {"leaked", "kept"}, "the node obeys it")
     assert [(row["name"], row["audit_writes"]) for row in us("auth status")["namespaces"]] == [
         ("lamps", True)
     ]

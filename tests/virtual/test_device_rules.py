@@ -234,7 +234,9 @@ async def test_adopting_the_rules_does_not_count_against_the_rate_of_the_namespa
     await asyncio.gather(*(pair.source.put(DELETED_PREFIX + b"lamp%d" % n, b"5") for n in range(900)))
     await pair.follow()
     await pair.round()
-    await cluster.ask("SetNamespace", name=pair.mirror.namespace, limits={"operations_per_s": 50})
+    await cluster.ask(
+        "SetNamespace", name=pair.mirror.namespace, limits={"operations_per_s": 50}, from_source=True
+    )
 
     await pair.call("Promote")
 

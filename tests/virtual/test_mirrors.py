@@ -278,6 +278,22 @@ async def test_a_source_that_may_have_a_successor_serves_only_the_level_any(clus
 
 
 @with_cluster(1)
+async def test_a_mirror_takes_its_settings_only_from_its_source_until_it_is_promoted(cluster):
+    pair = await pair_in(cluster)
+    await pair.follow()
+    await pair.round()
+    admin = await cluster.admin_client()
+
+    refused = await refusal(admin.change_namespace("us", strict_ttl=True))
+
+    assert (refused.reason, PRIMARY in refused.message) == (Reason.CONDITION_FAILED, True)
+    assert not (await cluster.ask("SetNamespace", name="us", replicas=1)).namespace.strict_ttl
+    assert (await cluster.ask("SetNamespace", name="us", leases=True, from_source=True)).namespace.leases
+    await pair.call("Promote")
+    await admin.change_namespace("us", strict_ttl=True)
+
+
+@with_cluster(1)
 async def test_a_late_copy_of_revocations_undoes_nothing(cluster):
     """Neither one that was read before another copy, nor one that comes after the promotion."""
     pair, revoked = await pair_in(cluster), [{"key": "a" * 64}]

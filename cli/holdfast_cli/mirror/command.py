@@ -199,6 +199,7 @@ def show_status(options: Options, names: tuple[str, ...], max_lag_s: float) -> N
     rows = run(status.collect(options, names, max_lag_s))
     print_rows(options, rows, _STATUS_COLUMNS)
     print_notes(options, *(f"{row['namespace']}: {row['problem']}" for row in rows if row["problem"]))
+    print_notes(options, *(f"{row['namespace']}: {row['warning']}" for row in rows if row["warning"]))
     if not all(row["healthy"] for row in rows):
         click.get_current_context().exit(EXIT_ERROR)
 

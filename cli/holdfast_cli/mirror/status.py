@@ -10,6 +10,7 @@ from typing import Any, Final
 from holdfast.errors import HoldfastError
 from holdfast.v1.cluster_pb2 import Finding, GetStatusRequest
 from holdfast.v1.placement_pb2 import ListNamespacesRequest, Namespace
+from holdfast_worker.mirror.access import NOT_COPIED, is_copied
 from holdfast_worker.mirror.clusters import Clusters, for_all
 from holdfast_worker.mirror.deletion import detached_advice
 from holdfast_worker.mirror.side import Role, lag_s
@@ -79,6 +80,7 @@ async def _row(clusters: Clusters, namespace: Namespace, max_lag_s: float) -> di
     elif mirror.role != Role.ROLE_PROMOTED:  # any job dates from before this cluster became the source
         problem = await _critical_finding(clusters, name) if mirror.role == Role.ROLE_LEASED else ""
     is_following = mirror.role == Role.ROLE_FOLLOWING
+    lacks_access = is_following and entry is not None and not is_copied(entry)
     return {
         "namespace": name,
         "state": state,
@@ -88,5 +90,6 @@ async def _row(clusters: Clusters, namespace: Namespace, max_lag_s: float) -> di
         "lag_keys": details.get("lag_keys") if is_following else None,
         **complete_until(complete_ms),
         "problem": problem or None,
+        "warning": f"it {NOT_COPIED}" if lacks_access and lag is not None else None,
         "healthy": not problem and (not is_following or (state == "following" and lag is not None)),
     }

@@ -4664,7 +4664,10 @@ type SetNamespaceRequest struct {
 	// As in Namespace. If absent, the setting is left unchanged.
 	Uncompressed *bool `protobuf:"varint,14,opt,name=uncompressed,proto3,oneof" json:"uncompressed,omitempty"`
 	// Replaces Namespace.indexed_paths. If absent, the setting is left unchanged.
-	IndexedPaths  *IndexedPaths `protobuf:"bytes,15,opt,name=indexed_paths,json=indexedPaths,proto3" json:"indexed_paths,omitempty"`
+	IndexedPaths *IndexedPaths `protobuf:"bytes,15,opt,name=indexed_paths,json=indexedPaths,proto3" json:"indexed_paths,omitempty"`
+	// Says that the request copies the settings of a mirror's source, as the mirror's job does. Without it, a mirror that
+	// follows accepts only `replicas`, and refuses other settings with CONDITION_FAILED.
+	FromSource    bool `protobuf:"varint,16,opt,name=from_source,json=fromSource,proto3" json:"from_source,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4802,6 +4805,13 @@ func (x *SetNamespaceRequest) GetIndexedPaths() *IndexedPaths {
 		return x.IndexedPaths
 	}
 	return nil
+}
+
+func (x *SetNamespaceRequest) GetFromSource() bool {
+	if x != nil {
+		return x.FromSource
+	}
+	return false
 }
 
 type DeleteNamespaceRequest struct {
@@ -6413,7 +6423,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x04cuts\x18\x03 \x03(\fR\x04cuts\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x1b\n" +
 	"\tcuts_text\x18\x05 \x03(\tR\bcutsText\x12$\n" +
-	"\x0eshard_per_node\x18\x06 \x01(\bR\fshardPerNode\"\xc3\x05\n" +
+	"\x0eshard_per_node\x18\x06 \x01(\bR\fshardPerNode\"\xe4\x05\n" +
 	"\x13SetNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
 	"\fbudget_bytes\x18\x02 \x01(\x04H\x00R\vbudgetBytes\x88\x01\x01\x12;\n" +
@@ -6432,7 +6442,9 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x0fdiscard_changes\x18\f \x01(\bR\x0ediscardChanges\x12\x1b\n" +
 	"\x06leases\x18\r \x01(\bH\x03R\x06leases\x88\x01\x01\x12'\n" +
 	"\funcompressed\x18\x0e \x01(\bH\x04R\funcompressed\x88\x01\x01\x12>\n" +
-	"\rindexed_paths\x18\x0f \x01(\v2\x19.holdfast.v1.IndexedPathsR\findexedPathsB\x0f\n" +
+	"\rindexed_paths\x18\x0f \x01(\v2\x19.holdfast.v1.IndexedPathsR\findexedPaths\x12\x1f\n" +
+	"\vfrom_source\x18\x10 \x01(\bR\n" +
+	"fromSourceB\x0f\n" +
 	"\r_budget_bytesB\r\n" +
 	"\v_strict_ttlB\v\n" +
 	"\t_replicasB\t\n" +

@@ -2457,6 +2457,7 @@ class SetNamespaceRequest(_message.Message):
     LEASES_FIELD_NUMBER: _builtins.int
     UNCOMPRESSED_FIELD_NUMBER: _builtins.int
     INDEXED_PATHS_FIELD_NUMBER: _builtins.int
+    FROM_SOURCE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: Global___Namespace.Eviction.ValueType
@@ -2475,6 +2476,10 @@ class SetNamespaceRequest(_message.Message):
     """As in Namespace. If absent, the setting is left unchanged."""
     uncompressed: _builtins.bool
     """As in Namespace. If absent, the setting is left unchanged."""
+    from_source: _builtins.bool
+    """Says that the request copies the settings of a mirror's source, as the mirror's job does. Without it, a mirror that
+    follows accepts only `replicas`, and refuses other settings with CONDITION_FAILED.
+    """
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """The limits to set. Absent limits are left unchanged."""
@@ -2511,10 +2516,11 @@ class SetNamespaceRequest(_message.Message):
         leases: _builtins.bool | None = ...,
         uncompressed: _builtins.bool | None = ...,
         indexed_paths: _types_pb2.IndexedPaths | None = ...,
+        from_source: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "_uncompressed", b"_uncompressed", "budget_bytes", b"budget_bytes", "indexed_paths", b"indexed_paths", "leases", b"leases", "limits", b"limits", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "_uncompressed", b"_uncompressed", "budget_bytes", b"budget_bytes", "discard_changes", b"discard_changes", "drop_consumer", b"drop_consumer", "drop_limits", b"drop_limits", "dry_run", b"dry_run", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "indexed_paths", b"indexed_paths", "leases", b"leases", "limits", b"limits", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "_uncompressed", b"_uncompressed", "budget_bytes", b"budget_bytes", "discard_changes", b"discard_changes", "drop_consumer", b"drop_consumer", "drop_limits", b"drop_limits", "dry_run", b"dry_run", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "from_source", b"from_source", "indexed_paths", b"indexed_paths", "leases", b"leases", "limits", b"limits", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl", "uncompressed", b"uncompressed"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__budget_bytes: _TypeAlias = _typing.Literal["budget_bytes"]  # noqa: Y015
     _WhichOneofArgType__budget_bytes: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes"]  # noqa: Y015

@@ -11,7 +11,7 @@ from holdfast._shared.jobs.entries import Entry
 from holdfast.client import Client
 from holdfast.errors import HoldfastError, MethodNotSupportedError
 
-from holdfast_worker.mirror.access import copy_access
+from holdfast_worker.mirror.access import NOT_COPIED, copy_access
 from holdfast_worker.mirror.side import KIND, Settings, Side
 from holdfast_worker.procedures import ObstacleError, Tracker
 
@@ -61,10 +61,7 @@ class Clusters:
         try:
             await copy_access(source, mirror)
         except MethodNotSupportedError as error:
-            self.note(
-                f"warning: {mirror.namespace} lacks its source's revocations or `auth namespace` settings"
-                f" until both clusters are upgraded. If you fail over before that, repeat them here: {error}"
-            )
+            self.note(f"warning: {mirror.namespace} {NOT_COPIED}: {error}")
 
     async def job(self, namespace: str) -> Stored | None:
         """Returns the namespace's mirror job, or None if there is none or its settings are invalid."""

@@ -11,6 +11,7 @@ import math
 import time
 from typing import Any, Final
 
+from holdfast._shared import retry
 from holdfast.changes._results import Backlog, backlog_of
 from holdfast.errors import HoldfastError, MethodNotSupportedError
 from holdfast.v1 import placement_pb2, types_pb2
@@ -18,7 +19,7 @@ from holdfast.v1.mirrors_pb2 import MirrorsRenewRequest, MirrorsStatusResponse
 from holdfast.v1.placement_pb2 import Namespace
 
 from holdfast_worker.destinations import Cluster
-from holdfast_worker.mirror.access import copy_access
+from holdfast_worker.mirror.access import HAS_ACCESS, Versions, copy_access
 from holdfast_worker.mirror.pages import Pace, Pages
 from holdfast_worker.mirror.side import Role, Settings, Side, consumer_in, lag_s
 from holdfast_worker.run import RetryError, Run, StoppedError
@@ -53,7 +54,7 @@ class _Job:
         self._name = f"{run.job.namespace} --from {self._settings.source}"
         self._has_seen_consumer, self._copied_again_at = False, math.inf
         self._is_copying = True
-        self._access_version = 0
+        self._access: Versions | None = None
 
     async def work(self) -> None:
         if await self._is_following():
@@ -150,7 +151,7 @@ class _Job:
             # A cluster without its placement leader counts no shards.
             if theirs.shards and ours.shards and (changes := differences(theirs, ours)):
                 await self._mirror.admin.set_namespace(
-                    placement_pb2.SetNamespaceRequest(name=ours.name, **changes)
+                    placement_pb2.SetNamespaceRequest(name=ours.name, from_source=True, **changes)
                 )
             status = await self._mirror.status()
         except HoldfastError as failure:  # the other shards continue
@@ -161,10 +162,12 @@ class _Job:
     async def _copy_access(self, source: Side, problem: str) -> str:
         """Copies the source's revocations, and returns `problem`, or else why they are not copied."""
         try:
-            self._access_version = await copy_access(source, self._mirror, self._access_version)
-        except MethodNotSupportedError:  # it waits for the end of an upgrade, and a promotion says so
-            pass
+            self._access = await copy_access(source, self._mirror, self._access)
+        except MethodNotSupportedError:  # no failure during an upgrade, but the report shows it
+            self._access = None
         except HoldfastError as failure:  # the keys continue
+            if not retry.is_transient(failure.reason):
+                self._access = None
             return problem or f"the source's revocations and audit settings are not copied: {failure}"
         return problem
 
@@ -186,7 +189,11 @@ class _Job:
             done=done,
             total=None if done is None else source.keys,
             lag_s=lag,
-            details={"lag_keys": lag_keys, "problem": problem or overflow},
+            details={
+                "lag_keys": lag_keys,
+                "problem": problem or overflow,
+                HAS_ACCESS: self._access is not None,
+            },
         )
 
     def _overflow(self, is_copied_again: bool) -> str:

@@ -23,6 +23,7 @@ from holdfast.v1.cache_pb2 import MirrorRange
 from holdfast.v1.mirrors_pb2 import MirrorsPromoteRequest
 from holdfast.v1.placement_pb2 import Namespace
 
+from holdfast_worker.mirror.access import NOT_COPIED, is_copied
 from holdfast_worker.mirror.clusters import Clusters, Stored, for_all, refusal
 from holdfast_worker.mirror.job import fence_old_primary
 from holdfast_worker.mirror.pages import Pages
@@ -45,6 +46,7 @@ class Mirror:
         source: The source, or None if it is unreachable or unknown.
         is_drained: Whether the mirror has all of the source's writes.
         is_fenced: Whether the source refuses writes.
+        is_access_checked: Whether this command has copied the source's revocations, or said why it cannot.
         ranges: How complete each range was at the promotion. Empty for a source that accepts writes again.
         storing: In a handover, the source's consumers that write to a database.
         positions: The write-behind positions to store in `Settings.positions`.
@@ -56,6 +58,7 @@ class Mirror:
     source: Side | None = None
     is_drained: bool = False
     is_fenced: bool = False
+    is_access_checked: bool = False
     ranges: Sequence[MirrorRange] = ()
     storing: Sequence[str] = ()
     positions: tuple[tuple[str, int], ...] = ()
@@ -226,7 +229,7 @@ async def _hand_over(clusters: Clusters, mirrors: list[Mirror]) -> None:
             f" again. To give up, run `holdfast mirror promote {names} --force` against the source"
         ) from None
     for each in mirrors:
-        each.is_drained = each.is_fenced = True
+        each.is_drained = each.is_fenced = each.is_access_checked = True
 
 
 async def _copy_access(clusters: Clusters, mirrors: list[Mirror]) -> None:
@@ -267,6 +270,10 @@ async def _promote(clusters: Clusters, mirror: Mirror, *, force: bool) -> None:
         if mirror.source.incarnation == stored.settings.incarnation:  # a rebuilt one may have lost some
             with suppress(HoldfastError):  # --force accepts the loss of what has not arrived
                 await clusters.copy_access(mirror.source, here)
+                mirror.is_access_checked = True
+    has_access = mirror.is_access_checked or (stored is not None and is_copied(stored.entry))
+    if mirror.is_following and not has_access:
+        clusters.note(f"warning: {mirror.name} {NOT_COPIED}")
     wait_ms = stored.settings.fence_after_ms if stored and not mirror.is_fenced else 0
     request = MirrorsPromoteRequest(namespace=mirror.name, incomplete=force, wait_ms=wait_ms)
     try:

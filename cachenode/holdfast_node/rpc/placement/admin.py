@@ -17,8 +17,9 @@ from holdfast.errors import HoldfastError, NoQuorumError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.access.table import RESTORE
-from holdfast_node.cache.policy import Consumer, Eviction
+from holdfast_node.cache.policy import Consumer, Eviction, Mirror, Role
 from holdfast_node.config.addresses import is_loopback
+from holdfast_node.feature_levels import SAFE_DEFAULTS_LEVEL
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.joining import UNCONFIRMED
 from holdfast_node.node.node import NodeCore
@@ -443,6 +444,8 @@ class PlacementAdmin:
             uncompressed=request.uncompressed if request.HasField("uncompressed") else None,
             indexed_paths=tuple(request.indexed_paths.paths) if request.HasField("indexed_paths") else None,
         )
+        if before is not None and not request.from_source and leading.state.level >= SAFE_DEFAULTS_LEVEL:
+            _check_not_mirrored(command, before.mirror)
         was_compressed = before is not None and not before.uncompressed
         answer = await self._propose_if_it_fits(leading, command, request.dry_run)
         assert answer.namespace is not None, "the answer to a change of a namespace contains it"
@@ -457,8 +460,6 @@ class PlacementAdmin:
         if _decides_eviction(command) and shards:
             size_bytes, group = max((_size_bytes(leading, each.group), each.group) for each in shards)
             notes += placement_convert.above_budget(answer.namespace, f"Warning: shard {group}", size_bytes)
-        if (mirror := answer.namespace.mirror).is_copy and _is_mirrored(command):
-            notes.append(f"Warning: this is a mirror, and will get the settings of {mirror.peer} again")
         if request.HasField("replicas"):
             notes += shortage_warnings(leading.state, leading.loads, leading.now_ms, answer.namespace)
         if _decides_eviction(command) and not request.dry_run:  # even without a change: it may be a retry
@@ -523,10 +524,15 @@ def _size_bytes(leading: Leading, group: int) -> int:
     return load.bytes if (load := leading.loads.shards.get(group)) else 0
 
 
-def _is_mirrored(command: commands.SetNamespace) -> bool:
-    """Returns whether the command has a setting that a mirror copies from its source."""
-    own = command._replace(replicas=None, set_consumer=None, drop_consumer=None)
-    return own != commands.SetNamespace(command.name)
+def _check_not_mirrored(command: commands.SetNamespace, mirror: Mirror) -> None:
+    """Refuses a setting that a mirror's job would replace with that of the source."""
+    copied = command._replace(replicas=None, set_consumer=None, drop_consumer=None)
+    if mirror.role == Role.FOLLOWING and copied != commands.SetNamespace(command.name):
+        message = (
+            f"namespace {command.name} is a mirror, which copies all settings but its replicas: change them"
+            f" at its primary, {mirror.peer}"
+        )
+        raise error(Reason.CONDITION_FAILED, message, field="role")
 
 
 def _decides_eviction(command: commands.SetNamespace) -> bool:
