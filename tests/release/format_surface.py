@@ -12,6 +12,7 @@ from tests.release.comparing import differences
 
 ADDED: Final[dict[str, int]] = {
     "enums holdfast_node.v1.Eviction EVICTION_EXPIRING": 9,
+    "messages holdfast_node.v1.Head forgotten_version": 9,
     "messages holdfast_node.v1.Policy kept_bytes_max": 9,
     "messages holdfast_node.v1.SliceReport kept": 9,
 }

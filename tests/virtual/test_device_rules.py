@@ -206,7 +206,8 @@ async def test_deleted_versions_last_their_time_however_many_tombstones_there_ar
     assert (await client.devices.update("lamp0", {"level": 1})).version == 2
     await asyncio.sleep(20)
     await client.devices.delete("another")  # the versions that have had their time make way for it
-    assert (await client.devices.update("lamp1", {"level": 1})).version == 1
+    for name in ("lamp1", "new"):  # the shard can no longer tell them apart
+        assert (await client.devices.update(name, {"level": 1})).version == 2
 
 
 @with_cluster(1)

@@ -47,10 +47,13 @@ def keep_version(space: Keyspace, key: bytes, old: bytes) -> None:
 
     These versions get half of the room, so that emptying a namespace leaves some for deleted devices.
     """
-    if _protects(space) and 2 * space.tombstones.byte_count < limits.TOMBSTONES_BYTES_MAX:
-        document = record_in(old[HEADER_BYTES:])
-        if document is not None and document.version:
-            tombstones.add(space, key, document.version, is_deleted=False)
+    document = record_in(old[HEADER_BYTES:]) if _protects(space) else None
+    if document is None or not document.version:
+        return
+    if 2 * space.tombstones.byte_count < limits.TOMBSTONES_BYTES_MAX:
+        tombstones.add(space, key, document.version, is_deleted=False)
+    else:
+        tombstones.forget_version(space, document.version)
 
 
 def _is_document(op: Op, record: bytes) -> bool:

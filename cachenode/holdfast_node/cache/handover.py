@@ -50,6 +50,7 @@ def cut(space: Content, start: bytes, end: bytes, source: int) -> Content:
     part.hand = space.hand if start <= space.hand and (not end or space.hand < end) else b""
     part.pages = space.pages.cut(start, end)
     part.tombstones = space.tombstones.cut(start, end)
+    part.forgotten_version = space.forgotten_version
     part.history = space.history.cut(start, end, source, space.level)
     part.mirrored = space.mirrored.cut(KeyRange(start, end))
     part.queues = {number: queue.cut(KeyRange(start, end)) for number, queue in space.queues.items()}
@@ -86,6 +87,7 @@ def joined(
         settings = {name: getattr(newest, name) for name in names}
         whole.set_policy(whole.policy._replace(**settings))
     whole.hand = spaces[0].hand
+    whole.forgotten_version = max(space.forgotten_version for space in spaces)
     for space, shift_ms in zip(spaces, shifts, strict=True):
         whole.pages = whole.pages.joined(space.pages.shifted(shift_ms) if shift_ms else space.pages)
         whole.tombstones = whole.tombstones.joined(space.tombstones)
@@ -164,6 +166,7 @@ def copy_steps(old: Content, new: Content, start: bytes, end: bytes, revision: i
     The clock continues, so keys expire when they would have.
     """
     new.stamp_ms, new.level = old.stamp_ms, old.level
+    new.forgotten_version = old.forgotten_version
     new.revision = new.history.oldest_revision = revision
     new.mirrored = replace(old.mirrored.cut(KeyRange(start, end)), promoted_revision=0)
     new.lost = old.lost.cut(KeyRange(start, end))

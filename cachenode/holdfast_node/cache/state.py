@@ -453,6 +453,9 @@ class State:
     def tombstone(self, key: bytes, now_ms: int = 0) -> tombstones.Tombstone:
         return tombstones.of(self._space, key, now_ms)
 
+    def last_version(self, key: bytes) -> int:
+        return tombstones.last_version(self._space, key)
+
     def is_due(self, ops: Sequence[Op], due_ms: int) -> bool:
         """Returns whether these reads may see a key whose deadline is at or before `due_ms`."""
         space = self._space

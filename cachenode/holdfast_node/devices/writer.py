@@ -354,7 +354,7 @@ class DeviceWriter:
         stored = get_result(state.pages.get(op.key), state.stamp_ms, state.stamp_ms)
         is_deleted, kept_version = False, 0
         if stored.value is None:
-            is_deleted, kept_version, _ = state.tombstone(op.key)  # however old its version is
+            is_deleted, kept_version = state.tombstone(op.key).is_deleted, state.last_version(op.key)
         found = Found(stored.value or b"", stored.revision, is_deleted, call.age_ms or 0)
         earlier = (
             state.sessions.result_of(call.part.batch.session, op, call.check, state.stamp_ms)

@@ -87,6 +87,7 @@ class Head(_message.Message):
     PROMOTED_REVISION_FIELD_NUMBER: _builtins.int
     HAS_UNSTORED_REMOVALS_FIELD_NUMBER: _builtins.int
     HAS_LOST_MORE_FIELD_NUMBER: _builtins.int
+    FORGOTTEN_VERSION_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """Version of all chunks. A reader that does not know it refuses the snapshot."""
     revision: _builtins.int
@@ -111,6 +112,8 @@ class Head(_message.Message):
     has_unstored_removals: _builtins.bool
     has_lost_more: _builtins.bool
     """Level 5. The shard has lost more writes than it names. See lost.py."""
+    forgotten_version: _builtins.int
+    """Level 9. See tombstones.py."""
     @_builtins.property
     def policy(self) -> _command_pb2.Policy: ...
     @_builtins.property
@@ -154,10 +157,11 @@ class Head(_message.Message):
         promoted_revision: _builtins.int = ...,
         has_unstored_removals: _builtins.bool = ...,
         has_lost_more: _builtins.bool = ...,
+        forgotten_version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy", "sealed", b"sealed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "closed", b"closed", "floor", b"floor", "format", b"format", "hand", b"hand", "has_lost_more", b"has_lost_more", "has_unstored_removals", b"has_unstored_removals", "level", b"level", "mirrored", b"mirrored", "oldest_revision", b"oldest_revision", "policy", b"policy", "promoted_revision", b"promoted_revision", "queues", b"queues", "renewed_ms", b"renewed_ms", "revision", b"revision", "sealed", b"sealed", "sift_entries", b"sift_entries", "stamp_ms", b"stamp_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "closed", b"closed", "floor", b"floor", "forgotten_version", b"forgotten_version", "format", b"format", "hand", b"hand", "has_lost_more", b"has_lost_more", "has_unstored_removals", b"has_unstored_removals", "level", b"level", "mirrored", b"mirrored", "oldest_revision", b"oldest_revision", "policy", b"policy", "promoted_revision", b"promoted_revision", "queues", b"queues", "renewed_ms", b"renewed_ms", "revision", b"revision", "sealed", b"sealed", "sift_entries", b"sift_entries", "stamp_ms", b"stamp_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -87,6 +87,7 @@ class Image:
         self.stamp_ms = space.stamp_ms
         self.policy = space.policy
         self.hand = space.hand
+        self._forgotten_version = space.forgotten_version
         self.level = space.level
         self.sealed, self.max_aborted_plan = seal_state.sealed, seal_state.max_aborted_plan
         self.oldest_revision = space.history.oldest_revision
@@ -226,6 +227,7 @@ class Image:
             for (start, end), revision in firsts:
                 queue.later_firsts.add(start=start, end=end, revision=revision)
         head.has_lost_more = self._has_lost_more
+        head.forgotten_version = self._forgotten_version
         for (start, end), progress in self._mirrored.ranges:
             head.mirrored.add(start=start, end=end, **progress._asdict())
         head.renewed_ms = self._mirrored.renewed_ms
@@ -296,7 +298,8 @@ class Image:
         digest = hashlib.sha256(repr(fields).encode())
         if self.level:
             kept = b" kept %d" % self.policy.kept_bytes_max if self.policy.kept_bytes_max else b""
-            digest.update(b"level %d%b" % (self.level, kept))
+            forgotten = b" forgotten %d" % self._forgotten_version if self._forgotten_version else b""
+            digest.update(b"level %d%b%b" % (self.level, kept, forgotten))
         if self.sealed is not None and self.sealed.ahead_ms:
             digest.update(b"ahead %d" % self.sealed.ahead_ms)
         if any(self.policy.limit):
@@ -529,6 +532,7 @@ class Builder:
         space.revision = head.revision
         space.stamp_ms = head.stamp_ms
         space.hand = head.hand
+        space.forgotten_version = head.forgotten_version
         space.history.oldest_revision = head.oldest_revision
         space.history.sift_entries = head.sift_entries
         space.history.groups = tuple(head.ancestors)

@@ -39,6 +39,7 @@ class Keyspace:
         "evicted_total",
         "evicts_left",
         "expired_total",
+        "forgotten_version",
         "hand",
         "history",
         "key_offset",
@@ -62,6 +63,7 @@ class Keyspace:
         self.hand = b""
         self.pages = Pages()
         self.tombstones = Pages()  # see tombstones.py
+        self.forgotten_version = 0  # the highest that has no tombstone any more
         self.history = History()
         # The events since `State.pop_events` was last called, or None if there are no watchers.
         self.new_events: list[Change] | None = None

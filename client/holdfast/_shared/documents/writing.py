@@ -49,7 +49,8 @@ class Attempt(NamedTuple):
         in_session: Whether a session records its write.
         recorded: The revision of an earlier attempt's write, if the session has recorded one.
         answer: What `Write.answer` gave for that attempt, or None if the session does not have it.
-        kept_version: The last version of the device's deleted document, or 0 if the shard knows none.
+        kept_version: The last version of the device's deleted document, or else the highest one that its
+            shard has forgotten, or 0.
     """
 
     inputs: Inputs

@@ -99,7 +99,7 @@ def test_deleting_its_key_keeps_a_version_but_does_not_delete_the_device(delete,
 
     monkeypatch.setattr(limits, "TOMBSTONES_BYTES_MAX", 0)
     delete(state := shard())
-    assert not state.tombstone(b"lamp").version
+    assert (state.tombstone(b"lamp").version, state.last_version(b"lamp")) == (0, 1)
 
 
 def test_the_prefix_of_a_followed_table_applies_to_names_and_not_to_their_hashes():

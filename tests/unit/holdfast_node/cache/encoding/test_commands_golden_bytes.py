@@ -192,6 +192,7 @@ GOLDEN_FIELDS: dict[str, tuple[int, int]] = {
     "QueueStart.end": (2, 12),
     "QueueStart.revision": (3, 4),
     "Head.has_lost_more": (32, 8),
+    "Head.forgotten_version": (33, 13),
     "ReaderLease.start": (1, 12),
     "ReaderLease.end": (2, 12),
     "ReaderLease.reader": (3, 9),

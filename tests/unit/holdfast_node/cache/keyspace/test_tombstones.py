@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+from holdfast._shared.device_rules import DELETED_MS
 from holdfast_node import limits
+from holdfast_node.cache.encoding import commands
+from holdfast_node.cache.keyspace.tombstones import FORGOTTEN_VERSION_MAX
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.state import State
+from holdfast_node.feature_levels import SAFE_DEFAULTS_LEVEL
 
 from tests.entries import STAMP, apply, copy_of, keys_of, operation, put
 from tests.property.watched_shards import seal
@@ -52,3 +57,40 @@ def test_the_oldest_tombstone_makes_way_also_on_a_restored_replica(monkeypatch):
         apply(state, operation("delete", b"m", leaves_tombstone=True))
 
         assert remembered(state) == [b"a", b"m"]
+
+
+def after_versions(versions, level=SAFE_DEFAULTS_LEVEL):
+    state = State()
+    state.apply(commands.encode_level(STAMP, level))
+    for stamp, (key, version) in enumerate(zip(KEYS, versions, strict=False), STAMP):
+        apply(state, operation("delete", key, leaves_tombstone=True, kept_version=version), stamp=stamp)
+    return state
+
+
+def test_the_highest_forgotten_version_outlives_a_snapshot_a_split_and_a_merge(monkeypatch):
+    monkeypatch.setattr(limits, "TOMBSTONES_BYTES_MAX", limits.KEY_OVERHEAD_BYTES + 1)
+    assert after_versions([7]).last_version(b"new") == 0
+
+    state = seal(copy_of(after_versions([7, 3, 2])))
+    halves = [seal(state.cut(b"", b"m", 2)), seal(state.cut(b"m", b"", 2))]
+
+    whole = State.joined(halves, [3, 4], Policy())
+    assert [whole.last_version(key) for key in KEYS] == [7, 7, 2]
+    assert after_versions([7, 3, 2]).digest() != after_versions([8, 3, 2]).digest()
+
+
+@pytest.mark.parametrize(
+    ("version", "level"), [(7, SAFE_DEFAULTS_LEVEL - 1), (FORGOTTEN_VERSION_MAX + 1, SAFE_DEFAULTS_LEVEL)]
+)
+def test_an_old_log_and_a_huge_version_leave_no_trace(monkeypatch, version, level):
+    monkeypatch.setattr(limits, "TOMBSTONES_BYTES_MAX", limits.KEY_OVERHEAD_BYTES + 1)
+
+    assert after_versions([version, 1], level).last_version(b"z") == 0
+
+
+def test_a_late_second_delete_does_not_lose_the_version():
+    state = after_versions([7])
+
+    apply(state, operation("delete", b"z", leaves_tombstone=True), stamp=STAMP + DELETED_MS)
+
+    assert state.last_version(b"z") == 7
