@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncGenerator, Iterable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import aclosing
 
 from holdfast_cli.bulk.pipeline import Page
@@ -15,12 +15,17 @@ from holdfast_cli.files.rows import BadRow, Row
 
 
 async def pages_of(
-    file: OpenFile, warnings: RowReporter, done: int | None, size: int = BATCH_ROWS
+    file: OpenFile,
+    warnings: RowReporter,
+    done: int | None,
+    size: int = BATCH_ROWS,
+    skipped: Callable[[Row | BadRow], None] = lambda _: None,
 ) -> AsyncGenerator[Page]:
     """Yields the rows after the position `done`, in pages of at most `size`.
 
     The position is the number of rows read. It counts the expired keys of a dump too, which `warnings` gets,
-    because more of them expire over time.
+    because more of them expire over time. `skipped` gets the earlier rows in the reading thread, before the
+    first page.
     """
     positions: deque[int] = deque()
 
@@ -29,6 +34,8 @@ async def pages_of(
             if (position := number + warnings.counts[EXPIRED]) > (done or 0):
                 positions.append(position)
                 yield row
+            else:
+                skipped(row)
 
     async with aclosing(batches(file._replace(rows=rest(file.rows)))) as file_batches:
         async for batch in file_batches:

@@ -27,6 +27,7 @@ from holdfast._admin.clients import connected_cluster, is_fake
 from holdfast.client import Client
 
 from holdfast_cli.commands import CommandError, Options
+from holdfast_cli.files.expiry import now_ms
 from holdfast_cli.state_files import SAVE_INTERVAL_S, read_state, write_state
 
 PAGES_MAX: Final = 4
@@ -93,6 +94,7 @@ class Pipeline:
     Attributes:
         position: Where the source must resume, or None to begin at its start.
         has_resumed: Whether an earlier run has left a position.
+        began_ms: When the first run began, in ms since 1970. It is 1 if its state file does not say.
         seconds_left: How long the rest will take at the rate so far, or None if that is unknown.
     """
 
@@ -103,6 +105,7 @@ class Pipeline:
         self._failure: BaseException | None = None
         self._is_complete = True
         self.position: Any = None
+        self.began_ms = now_ms()
         self.seconds_left: float | None = None
         self._began, self._written, self._items_a_second = 0.0, 0, 0.0
         self._cluster, self._due = "", 0.0
@@ -110,6 +113,7 @@ class Pipeline:
             try:
                 content = json.loads(saved)
                 self.position, self._cluster = content[self._job], content.get("cluster", "")
+                self.began_ms = int(content.get("began_ms", 1))
             except (ValueError, LookupError, TypeError):
                 message = f"{state} belongs to another source or target, or the file has changed: remove it"
                 raise CommandError(message) from None
@@ -222,6 +226,5 @@ class Pipeline:
 
     def save(self) -> None:
         if self._state is not None and self.position is not None:
-            write_state(
-                self._state, json.dumps({self._job: self.position, "cluster": self._cluster}).encode()
-            )
+            content = {self._job: self.position, "cluster": self._cluster, "began_ms": self.began_ms}
+            write_state(self._state, json.dumps(content).encode())

@@ -175,7 +175,7 @@ def _load(
     """Writes the file's rows to the cluster, and prints the result."""
     problems = RowReporter(progress.report, unit=warnings.unit)
     rows = loader.Loader(pipeline, progress, problems)
-    pages = file_pages.pages_of(file, warnings, pipeline.position)
+    pages = file_pages.pages_of(file, warnings, pipeline.position, skipped=rows.add_earlier)
     if pipeline.has_resumed:
         note(f"continuing after {count_text(pipeline.position, 'row')}")
     stopped: Exception | None = None

@@ -18,8 +18,8 @@ from holdfast.types import Outcome
 from holdfast_cli.bulk.pipeline import Page, Pipeline, patient
 from holdfast_cli.commands import EXIT_ERROR, EXIT_REFUSED, EXIT_UNKNOWN, Options, explain, note
 from holdfast_cli.data.evictions import evicted_between, eviction_counters
-from holdfast_cli.data.written_keys import WrittenKeys
-from holdfast_cli.files.background import Batch
+from holdfast_cli.data.written_keys import Written, WrittenKeys
+from holdfast_cli.files.background import BATCH_ROWS, Batch
 from holdfast_cli.files.errors import FileError, RowReporter
 from holdfast_cli.files.expiry import now_ms, ttl_now_ms
 from holdfast_cli.files.load_progress import LoadProgress
@@ -38,7 +38,7 @@ class LoadStoppedError(Exception):
 class Loader:
     """Writes rows and counts them by outcome: loaded, refused, unknown, bad (unreadable), expired.
 
-    `missing` counts the loaded keys that were gone again at the end.
+    `missing` counts the loaded keys that were gone again at the end. Like `bad`, it covers earlier runs too.
 
     Attributes:
         evicted: How many of the namespace's keys the cluster evicted during the load, or None if unknown.
@@ -55,6 +55,7 @@ class Loader:
         self._problems = problems
         self._consecutive_failures = 0
         self._is_unchecked = False
+        self._earlier: Written = []
 
     def __repr__(self) -> str:
         return f"<Loader {dict(self.counts)}>"
@@ -75,8 +76,23 @@ class Loader:
                 self.evicted = evicted_between(before, await eviction_counters(options, client))
             if stopped is not None:
                 raise stopped
-            if self.counts["loaded"] and self.evicted != 0:
+            if self._pipeline.has_resumed or (self.counts["loaded"] and self.evicted != 0):
+                self._save_earlier()
                 await self._count_missing(client)
+
+    def add_earlier(self, row: Row | BadRow) -> None:
+        """Takes a row that an earlier run has dealt with, so that the result holds for the whole file."""
+        if isinstance(row, BadRow):
+            self._count_bad(row)
+            return
+        self._earlier.append((row.key, self._pipeline.began_ms + row.ttl_ms if row.ttl_ms else 0))
+        if len(self._earlier) == BATCH_ROWS:
+            self._save_earlier()
+
+    def _save_earlier(self) -> None:
+        if self._earlier:
+            self._written.add(self._earlier)
+            self._earlier = []
 
     async def _count_missing(self, client: Client) -> None:
         """Reads the keys back, because the counters include others' keys, and need a monitor's permission."""
@@ -93,13 +109,16 @@ class Loader:
     def _show(self) -> None:
         self._progress.show(self.counts["loaded"])
 
+    def _count_bad(self, row: BadRow) -> None:
+        self.counts["bad"] += 1
+        self._problems.add(row.line, row.cause, row.message)
+
     def _readable(self, batch: Batch) -> dict[bytes, Row]:
         """Reports a batch's unreadable rows, and returns the last readable row for each key."""
         rows: dict[bytes, Row] = {}
         for row in batch:
             if isinstance(row, BadRow):
-                self.counts["bad"] += 1
-                self._problems.add(row.line, row.cause, row.message)
+                self._count_bad(row)
                 continue
             self.repeats.add(row.key, row.line)
             if row.key in rows:
@@ -109,6 +128,7 @@ class Loader:
 
     async def _write(self, client: Client, batch: Batch) -> bool:
         """This is a `WritePage`."""
+        self._save_earlier()  # the keys are checked in the order of their rows
         now, rows = now_ms(), list(self._readable(batch).values())
         alive = [row for row in rows if row.expires_ms is None or row.expires_ms > now]
         self.counts["expired"] += len(rows) - len(alive)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 
 import pytest
 from holdfast.errors import Reason
 from holdfast.types import Outcome
-from holdfast_cli.bulk import pipeline
+from holdfast_cli.bulk import file_pages, pipeline
 from holdfast_cli.data.loader import Loader
+from holdfast_cli.files.expiry import now_ms
 
 from tests.unit.holdfast_cli.console import Console
 
@@ -190,3 +192,29 @@ def test_a_load_resumes_at_the_page_of_its_first_refused_row(tmp_path, monkeypat
     assert 0 < json.loads(resumed.stdout)["loaded"] <= 1024
     assert console.run("scan", "--count").stdout.strip() == "2500"
     assert not (tmp_path / "state").exists()
+
+
+@pytest.mark.parametrize(("evicted", "exit_code"), [("short", 1), ("long", 3), ("permanent", 3)])
+def test_a_resumed_load_answers_for_the_rows_of_its_earlier_runs(tmp_path, monkeypatch, evicted, exit_code):
+    """A key that may have expired since the first run is not missing."""
+    console, write = Console(), Loader._write
+    console.fake.backend.is_evicting = True
+    (tmp_path / "rows").write_text("key,value,ttl\nshort,1,1h\nlong,1,3h\npermanent,1,\nbad,1,x\nlast,1,\n")
+    words = "load", str(tmp_path / "rows"), "--state", str(tmp_path / "state"), "-o", "json"
+
+    def refuse_last(loader, client, rows):
+        if rows[0].line == 6:
+            console.fake.fail_next("put", Reason.OUT_OF_SPACE)
+        return write(loader, client, rows)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Loader, "_write", refuse_last)
+        patch.setattr(file_pages, "pages_of", partial(file_pages.pages_of, size=4))
+        patch.setattr(pipeline, "PAGES_MAX", 1)
+        patch.setattr(pipeline, "now_ms", lambda: now_ms() - 2 * HOUR_MS)
+        assert console.run(*words).exit_code == 3
+    console.run("del", evicted)
+    resumed = console.run(*words)
+
+    counts = json.loads(resumed.stdout)
+    assert (counts["loaded"], counts["bad"], resumed.exit_code) == (1, 1, exit_code)
