@@ -295,7 +295,8 @@ def test_a_rollout_starts_the_deadline_only_of_devices_that_got_its_change(clust
         eventually(lambda: not devices.get("wave-on").unfetched, "the delta counts as fetched")
     eventually(lambda: devices.get("wave-off").unfetched, "the device that is off is pending")
     with Device(broker, "wave-off") as device:
-        assert device.ask("get")["state"]["delta"] == {"a": 1}
+        found = device.ask("get")
+        assert (found["state"]["delta"], found["partial"]) == ({"a": 1}, True)
         assert (devices.get("wave-off").unfetched, devices.get("wave-off").version) == (False, 2)
 
 

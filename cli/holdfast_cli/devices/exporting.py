@@ -33,7 +33,7 @@ from holdfast_cli.bulk.shard_reading import ShardReader
 from holdfast_cli.commands import CommandError, Options, note, print_staleness
 from holdfast_cli.data.client import call_cluster
 from holdfast_cli.files.devices.cells import cell_of
-from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, OWN_FEATURE, shown
+from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, OWN_FEATURE, PARTIAL, shown
 from holdfast_cli.files.load_progress import LoadProgress
 from holdfast_cli.output import count_text, escaped_json, print_json, print_notes
 from holdfast_cli.safe_files import replacing
@@ -198,7 +198,11 @@ def _thing(device: Device) -> Json:
 
 
 def _line_by(convert: Callable[[Device], Json]) -> Callable[[DeviceDocument], str]:
-    return lambda message: json.dumps(convert(device_of(message, 0)), ensure_ascii=False)
+    def line_of(message: DeviceDocument) -> str:
+        mark = {PARTIAL: True} if message.desired.partial else {}
+        return json.dumps(convert(device_of(message, 0)) | mark, ensure_ascii=False)
+
+    return line_of
 
 
 _LINE_OF: Final[dict[str, Callable[[DeviceDocument], str]]] = {
@@ -217,6 +221,8 @@ def _table_line(titles: set[str], message: DeviceDocument) -> str:
     for name in SECTIONS:
         for path, value in patches.fields(patches.loads(getattr(message, name).json or "{}")).items():
             row[_title(name + patches.pointer(path))] = cell_of(value)
+    if message.desired.partial:
+        row[PARTIAL] = cell_of(True)
     titles.update(row)
     if len(titles) > COLUMNS_MAX:
         raise CommandError(f"the devices have more than {COLUMNS_MAX} fields: choose another format")

@@ -112,7 +112,10 @@ class Actions:
         # Before the fetch, so that this contact does not count as a response to it.
         await self._contacts.record(address.thing, address.device)
         document = await self._existing(address, fetch=True)
-        return shadows.snapshot(shadows.view_of_message(document), patches.loads(document.delta))
+        view = shadows.view_of_message(document)
+        body = shadows.snapshot(view, patches.loads(document.delta))
+        is_partial = document.desired.partial and "desired" in view.sections
+        return f'{body},"partial":true' if is_partial else body
 
     async def _update(self, address: Address, request: Request) -> str:
         stored = await self._store(address, request)

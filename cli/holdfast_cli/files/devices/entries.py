@@ -12,6 +12,8 @@ from holdfast._shared.row_errors import RowError
 
 MORE: Final = "more"
 """The field in our exports that is true for all devices but the last, which reveals truncation."""
+PARTIAL: Final = "partial"
+"""The field or column by which our exports mark partial settings, in every format."""
 PART_OF_EXPORT: Final = f"this is only a part of an export: the device whose {MORE!r} is false is missing"
 """The warning for a truncated list. It is not an error, because a list may be a selection from an export."""
 OWN_FEATURE: Final = "holdfast"

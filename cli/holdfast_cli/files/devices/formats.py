@@ -21,6 +21,7 @@ from holdfast_cli.files.devices.entries import (
     AZURE_NAMES,
     MORE,
     OWN_FEATURE,
+    PARTIAL,
     Entry,
     WarningCallback,
     object_at,
@@ -63,7 +64,7 @@ _THING_FIELDS: Final = frozenset(
 )
 _HOLDFAST_FIELDS: Final = frozenset(
     ("device", "desired", "reported", "labels", "version", "row_version", "times", "stamps")
-) | {"delta", "revisions", "created_ms", "heard_ms", "point", "row_deleted", "sources", "partial"}
+) | {"delta", "revisions", "created_ms", "heard_ms", "point", "row_deleted", "sources"}
 
 
 class Formats:
@@ -93,7 +94,9 @@ class Formats:
         if type(value) is not dict:
             raise RowError("a device must be a JSON object", f"not {shown(value)}")
         self.is_more_announced = value.get(MORE) is True
-        yield from self._recognised(value, name_of_file)
+        for entry in self._recognised(value, name_of_file):
+            entry.is_partial |= value.get(PARTIAL) is True
+            yield entry
         self._check_digits()
 
     def names(self, value: Any) -> Iterator[str]:
@@ -153,7 +156,7 @@ class Formats:
 
     def _leave_out(self, value: Json, known: Iterable[str]) -> None:
         for name in sorted(value.keys() - known):
-            if name != MORE and _holds_something(value[name]):
+            if name not in (MORE, PARTIAL) and _holds_something(value[name]):
                 self._warn(f"left out: {patches.printable(name[:60])}")
 
     # ---- AWS ----
@@ -260,7 +263,6 @@ class Formats:
         self._leave_out(value, _HOLDFAST_FIELDS)
         entry = Entry("Holdfast device", value["device"], version=value.get("version"))
         entry.row_version, entry.is_live = value.get("row_version"), value.get("row_deleted") is False
-        entry.is_partial = value.get("partial") is True
         for section in value.keys() & {*_SECTIONS, "labels"}:
             setattr(entry, section, object_at(value, section))
             if "stamps" in value:

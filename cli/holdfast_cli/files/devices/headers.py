@@ -15,7 +15,7 @@ from holdfast._shared.documents.columns import SECTIONS, field_of, path_of, spli
 
 from holdfast_cli.files.columns import plain
 from holdfast_cli.files.devices import cells, names
-from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, WarningCallback, shown
+from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, PARTIAL, WarningCallback, shown
 from holdfast_cli.files.errors import FileError
 
 TARGET: Final = re.compile(r"skip|version|row_version|(desired|reported|labels)(/.+)?", re.DOTALL)
@@ -56,8 +56,8 @@ class TableOptions(NamedTuple):
 class Column(NamedTuple):
     """The meaning of one column.
 
-    `role` is a section name, "device", "version", "row_version", "more" or "skip". `path` locates the field
-    in the section.
+    `role` is a section name, "device", "version", "row_version", "more", "partial" or "skip". `path` locates
+    the field in the section.
     """
 
     title: str
@@ -157,6 +157,8 @@ class Header:
     def _other(self, title: str, name: str, kind: str) -> Column:
         """Decides the role of a column whose title names no section."""
         others = self._options.others
+        if title == PARTIAL and (self._is_export or (self._has_sections and others is None)):
+            return Column(title, PARTIAL)
         if _is_secret(name):
             to = others if others in SECTIONS else "desired"
             advice = option(title, f"{to}{patches.pointer([name])}:text")

@@ -15,7 +15,7 @@ from holdfast._shared.row_errors import RowError
 
 from holdfast_cli.files import layout, tables
 from holdfast_cli.files.devices import cells, headers, names
-from holdfast_cli.files.devices.entries import MORE, PART_OF_EXPORT, Entry, WarningCallback, shown
+from holdfast_cli.files.devices.entries import MORE, PART_OF_EXPORT, PARTIAL, Entry, WarningCallback, shown
 from holdfast_cli.files.devices.headers import Column, TableOptions, option
 from holdfast_cli.files.errors import FileError
 from holdfast_cli.files.rows import BLANKS, BadRow, bad_row
@@ -183,6 +183,8 @@ class Spreadsheet:
             entry.row_version = cell
         elif column.role == MORE:
             self._lacks_last_row &= cells.WORDS.get(cell) is not False
+        elif column.role == PARTIAL:
+            entry.is_partial = cells.WORDS.get(cell) is not False
         elif column.role != "skip":
             self._read_field(entry, column, cell)
         elif not column.title:

@@ -260,10 +260,12 @@ def test_an_import_resumes_after_the_pages_that_it_has_finished(console, monkeyp
     assert len(console.json("device", "export")) == 9
 
 
-def test_partial_settings_stay_partial_through_an_export_and_an_import(console):
+@pytest.mark.parametrize("form", ["holdfast", "csv", "aws", "azure", "ditto"])
+def test_partial_settings_stay_partial_through_an_export_and_an_import(console, form):
     console.run("device", "set", "patched", "a=1")
     console.run("device", "set", "whole", "a=1", "--replace")
 
-    (other := Console()).run("device", "import", "-", stdin=console.run("device", "export").stdout)
+    exported = console.run("device", "export", "--format", form).stdout
+    assert "left out" not in (other := Console()).run("device", "import", "-", stdin=exported).stderr
 
     assert [other.json("device", "show", name)["partial"] for name in ("patched", "whole")] == [True, False]
