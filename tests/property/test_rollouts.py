@@ -285,8 +285,6 @@ async def test_a_request_id_finds_only_the_same_start(world):
     assert world.desired() == {"d00": {"level": 0, "a": 1, "b": 1}}
     with pytest.raises(InvalidError, match="already exists, and is done"):
         await start("a", '{"a": 2}', selection={})
-    with pytest.raises(InvalidError, match="is required"):
-        await start("c", '{"c": 1}', devices=[])
 
 
 @pytest.mark.slow

@@ -49,6 +49,7 @@ COMPARISONS = {
     "bounded_counter": "queues.counting:prepared:UNCACHED_ROWS_LEVEL",
     "written_fields": "queues.change_queue:ChangeQueue.add:UNCACHED_ROWS_LEVEL",
     "uncached_device": "operations:write:RULES_LEVEL",
+    "replaced_document": "documents:_protects:SAFE_DEFAULTS_LEVEL",
 }
 """The comparison that each log depends on, as module:function:bound."""
 

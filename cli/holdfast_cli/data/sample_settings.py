@@ -132,7 +132,7 @@ def register(root: click.Group) -> None:
     "--seed", type=int, default=1, show_default=True, help="Random seed. Each seed gives a different fleet."
 )
 def sample_settings(_options: Options, devices: int, seed: int) -> None:
-    """Generates sample data for `holdfast load`.
+    """Generates sample data for `load`.
 
     It prints realistic settings for a fleet of devices as JSON Lines, about five keys per device.
     """

@@ -20,7 +20,7 @@ from tests.release.old_rules.replay import outcome_of
 from tests.release.old_rules.writing import Log
 
 LOGS = Path(__file__).with_name("logs")
-LEVELS = {"0.1.0": 0, "0.3.0": 4, "0.4.0": 5, "0.5.0": 6, "0.6.0": 7}
+LEVELS = {"0.1.0": 0, "0.3.0": 4, "0.4.0": 5, "0.5.0": 6, "0.6.0": 7, "0.7.0": 8}
 RESERVED_SESSION = b"\0idemkey12345678"
 """An ID that a client was free to choose, until its prefix was reserved for idempotency keys."""
 SCENARIOS = []
@@ -253,6 +253,16 @@ def uncached_device(log):
     log.write("delete the device lamp", delete(b"lamp", removes=True, leaves_tombstone=True))
     log.write("put a", put(b"a"))
     log.write("put a if its revision is 1", put(b"a", b"2", if_revision=1))
+
+
+@recorded_by("0.7.0")
+def replaced_document(log):
+    """A plain value replaces a device's document."""
+    from holdfast.v1.device_record_pb2 import DeviceRecord
+
+    log.set_policy("stop evicting", eviction=policy.Eviction.NOEVICT)
+    log.write("put a document", put(b"lamp", b"\xffD\x01" + DeviceRecord(created_ms=1).SerializeToString()))
+    log.write("put a plain value over it", put(b"lamp"))
 
 
 def record(release):
