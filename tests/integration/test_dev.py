@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 import signal
 import socket
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 
 import httpx
 import pytest
@@ -199,6 +201,10 @@ def test_one_command_connects_a_table(kind, tmp_path, monkeypatch):
         words = ("orders", "--to", f"sqlite:///{database}", "--table", "orders", "--create-table")
         job = cluster.json("write-behind", "create", *words)
         assert (job["phase"], job["destination"]) == ("running", "shop-db")
+        with closing(sqlite3.connect(database)) as connection:
+            connection.execute("CREATE TABLE lamps (id TEXT PRIMARY KEY, level INTEGER)")
+        words = ("lamps", "--devices", "--column", "level", "--install", "--to", f"sqlite:///{database}")
+        assert cluster.json("follow", "create", *words, "-n", "fleet")["destination"] == "shop-db"
         assert "killing" not in cluster.stop()
     assert "worker.stopping" in (data / "worker.log").read_text()
 

@@ -48,7 +48,7 @@ STARTS: Final = (
     Step("put user/1 --file - --wait", '{"name": "Ann"}'),
     Step("put user/2 --file - --wait", "{}"),
     Step("mirror create shop --from {other} --destination other --fence-after 1m --queue-size 1MiB"),
-    Step("follow create lamps --devices --column level --label site --install --to fleet -n fleet"),
+    Step("follow create lamps --devices --label site --install --to fleet -n fleet", added="--column level"),
     Step("follow wait lamps"),
 )
 RUNNING_JOBS: Final = ("default/users", "meters/dim", "shop/mirror", "fleet/lamps")

@@ -6,6 +6,9 @@ that precedes and follows each log entry.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from holdfast_node.cache import documents
 from holdfast_node.cache.keyspace.history import History
 from holdfast_node.cache.mirror.mirror_state import NO_MIRROR_STATE, MirroredKeyspace
 from holdfast_node.cache.policy import Mirror, Policy
@@ -47,6 +50,9 @@ class Content(QueuedKeyspace, MirroredKeyspace):
         ):
             history.trim(policy.history_events, policy.history_bytes, self.level)
         history.events.pack()
+
+    def expire(self, keys: Iterable[bytes]) -> None:
+        super().expire(documents.keeping_versions(self, keys))
 
     def set_policy(self, policy: Policy) -> None:
         """Replaces the policy, starts queues for new consumers, and drops the queues of removed ones."""

@@ -4,11 +4,12 @@ Invariants, from SAFE_DEFAULTS_LEVEL on and in a shard that does not evict:
 - Only a document replaces a document.
 - A device that has a row in a followed table neither expires nor is deleted alone. Deleting a range has the
   table's job compare everything (tables/service.py).
-- A deleted document leaves its version, so that a condition on it does not hold for the next document.
+- A deleted or expired document leaves its version, so that a condition on it does not hold for the next one.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from holdfast._shared.device_values import PREFIXES, WOULD_DESTROY, has_row, record_in
@@ -54,6 +55,15 @@ def keep_version(space: Keyspace, key: bytes, old: bytes) -> None:
         tombstones.add(space, key, document.version, is_deleted=False)
     else:
         tombstones.forget_version(space, document.version)
+
+
+def keeping_versions(space: Keyspace, keys: Iterable[bytes]) -> Iterator[bytes]:
+    """Yields keys for the caller to remove, and remembers the version of each document among them."""
+    for key in keys:
+        record = space.pages.get(key)
+        if record is not None and record.startswith(PREFIXES, HEADER_BYTES):
+            keep_version(space, key, record)
+        yield key
 
 
 def _is_document(op: Op, record: bytes) -> bool:

@@ -262,9 +262,9 @@ class Policy(NamedTuple):
 def permanent_keys_advice(option: str) -> str:
     """Returns what to do when keys without a TTL fill the size that `option` sets."""
     return (
-        "Such keys are never evicted. Delete some, give them a TTL, or raise the size with"
-        f" `holdfast namespace set NAME {option} SIZE`. If all keys are copies that may be lost, run"
-        " `holdfast namespace set NAME --eviction adaptive`"
+        "Such keys are never evicted. Delete some, give a TTL to those that may be evicted, or raise"
+        f" {option} with `holdfast namespace set NAMESPACE`. If all keys are copies that may be lost, run"
+        " `holdfast namespace set NAMESPACE --eviction adaptive`"
     )
 
 

@@ -34,7 +34,7 @@ async def create(options: Options, asked: CreateOptions) -> None:
     settings = settings_of(asked, setup.settings_of(replaced) if replaced else None)
     destination = replaced.destination if replaced else DEFAULT_DESTINATION
     if asked.destination is not None:
-        destination = tracking.destination_name(options, asked.destination, "database")
+        destination = tracking.destination_name(options, asked.destination, "database", job.namespace)
     if folder := dev_worker.folder_of(parse_endpoints(options.endpoints)):
         dev_worker.permit_following(folder, destination, job.namespace, settings.table)
     job = msgspec.structs.replace(job, destination=destination)

@@ -57,7 +57,7 @@ def ttl_in_ms(ttl_ms: int | None, ttl: float | timedelta | None, field: str = "t
             raise invalid(field, "give ttl_ms or ttl, not both")
         ttl_ms = round(1000 * (ttl.total_seconds() if isinstance(ttl, timedelta) else real(ttl, "ttl")))
         if ttl_ms == 0:
-            raise invalid(field, f"{_TTL_BOUNDS}; leave it out if the key must not expire")
+            raise invalid(field, f"{_TTL_BOUNDS}; if the key must not expire, give ttl_ms=0")
     number = 0 if ttl_ms is None else whole(ttl_ms, field)
     if number and not TTL_MS_MIN <= number <= TTL_MS_MAX:
         raise invalid(field, f"{_TTL_BOUNDS}, not {number} ms")

@@ -102,6 +102,15 @@ def test_deleting_its_key_keeps_a_version_but_does_not_delete_the_device(delete,
     assert (state.tombstone(b"lamp").version, state.last_version(b"lamp")) == (0, 1)
 
 
+def test_an_expired_document_keeps_its_version():
+    state = shard()
+    assert not error_of(state, "touch", ttl_ms=100)
+
+    state.apply(commands.encode_expire(STAMP + 100))
+
+    assert (state.get(b"lamp"), state.tombstone(b"lamp")[:2]) == (None, (False, 1))
+
+
 def test_the_prefix_of_a_followed_table_applies_to_names_and_not_to_their_hashes():
     state, units = shard(table=TABLE), Units()
     apply(state, operation("put", b"lamp", value=LAMP), units=units)
