@@ -50,6 +50,7 @@ COMPARISONS = {
     "written_fields": "queues.change_queue:ChangeQueue.add:UNCACHED_ROWS_LEVEL",
     "uncached_device": "operations:write:RULES_LEVEL",
     "replaced_document": "documents:_protects:SAFE_DEFAULTS_LEVEL",
+    "forgotten_version": "keyspace.tombstones:forget_version:SAFE_DEFAULTS_LEVEL",
 }
 """The comparison that each log depends on, as module:function:bound."""
 

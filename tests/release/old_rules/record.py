@@ -265,6 +265,15 @@ def replaced_document(log):
     log.write("put a plain value over it", put(b"lamp"))
 
 
+@recorded_by("0.7.0")
+def forgotten_version(log):
+    """A version that a tombstone has held for its time leaves no trace."""
+    log.with_digest = True
+    log.write("delete the device lamp at version 5", delete(b"lamp", leaves_tombstone=True, kept_version=5))
+    log.stamp_ms += 3 * 86_400_000
+    log.write("delete it again three days later", delete(b"lamp", leaves_tombstone=True))
+
+
 def record(release):
     """Writes the missing logs of the release whose packages this process has imported."""
     assert ".cache/releases" in holdfast_node.__file__, "the outcome must not come from today's code"
@@ -275,7 +284,7 @@ def record(release):
         log = Log(LEVELS[release])
         scenario(log)
         content = {"rule": scenario.__doc__, "release": release, "level": log.level}
-        content |= {"steps": log.steps, "awaited": log.awaited}
+        content |= {"steps": log.steps, "awaited": log.awaited, "with_digest": log.with_digest}
         content["outcome"] = outcome_of(content)
         path.write_text(json.dumps(content, indent=1) + "\n")
 

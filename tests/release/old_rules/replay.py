@@ -43,7 +43,8 @@ def outcome_of(log, after_step=lambda state: state):
             state = _joined([states[source] for source in step["join"]], step)
         states[group] = after_step(state)
     state = states[group]
-    return {
+    digest = {"digest": state.digest()} if log.get("with_digest") else {}
+    return digest | {
         "results": results,
         "revision": state.revision,
         "keys": {_text(item.key): _record(state.get(item.key)) for item in state.scan().items},

@@ -23,6 +23,7 @@ class Log:
         self.level = level
         self.steps = []
         self.awaited = {}
+        self.with_digest = False
         self.stamp_ms = START_MS
         self.group = 1
         self._sequences = count(1)
