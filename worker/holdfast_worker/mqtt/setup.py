@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from holdfast._admin.jobs import Jobs
 from holdfast._shared.jobs.entries import Entry
-from holdfast._shared.jobs.matching import permits, why_unheld
+from holdfast._shared.jobs.matching import obstacle, permits
 from holdfast._shared.jobs.records import Job
 
 from holdfast_worker.mqtt.topics import DEFAULT_PREFIX
@@ -44,15 +44,16 @@ async def rivals(jobs: Jobs, job: Job) -> list[Entry]:
     """Returns the other bridges that serve the same topics at the job's broker, or may begin to.
 
     Both would respond, each from its own documents, and each would store the reports of the other's devices.
+    A name means one broker only within a worker, so bridges of two namespaces are rivals only if a worker can
+    run both.
     """
 
     def place_of(each: Job) -> tuple[str, str, object]:
         return each.kind, each.destination, each.settings.get("prefix", DEFAULT_PREFIX)
 
+    def shares_workers(other: Job) -> bool:
+        return other.namespace == job.namespace or any(not obstacle(other, worker) for worker in workers)
+
+    workers = [each for each in await jobs.workers() if not obstacle(job, each)]
     others = [each for each in await jobs.entries() if each.job.path != job.path and each.phase != "stopped"]
-    workers = await jobs.workers()
-    return [
-        each
-        for each in others
-        if place_of(each.job) == place_of(job) and not (workers and why_unheld(each.job, workers))
-    ]
+    return [each for each in others if place_of(each.job) == place_of(job) and shares_workers(each.job)]
