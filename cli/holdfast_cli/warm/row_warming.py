@@ -18,6 +18,8 @@ from holdfast_cli.warm.warming import Warming
 
 CLEANUP_S: Final = 10.0
 """How long a run that has failed keeps removing its markers. The others expire."""
+INVALIDATED_SHARE: Final = 0.1
+"""The share of its rows that a run expects the application to invalidate at most."""
 
 
 class RowWarming(Warming):
@@ -40,6 +42,16 @@ class RowWarming(Warming):
 
     async def mark(self, keys: Sequence[bytes], total: int) -> None:
         await self._markers.place(keys, total)
+
+    async def count_missing(self, client: Client) -> int:
+        """Returns how many keys and markers are gone, or 0 if so few that invalidations explain it.
+
+        An evicted key looks like an invalidated one. A cache without room evicts the markers first, so the
+        rows that count as changed may be the only sign of it.
+        """
+        gone = self.counts["changed"] + await super().count_missing(client)
+        rows = self.counts["added"] + self.counts["present"] + self.counts["changed"]
+        return gone if gone > max(1, INVALIDATED_SHARE * rows) else 0
 
     def _progress(self) -> str:
         return super()._progress() if any(self.counts.values()) else f"{self._markers.count} keys marked"

@@ -49,8 +49,8 @@ class Warming:
         self._added_file.close()
 
     async def count_missing(self, client: Client) -> int:
-        """Returns how many keys it has added or marked that are gone before their time."""
-        return self.counts["changed"] + await self._added.count_missing(client)
+        """Returns how many keys it has added that are gone before their time."""
+        return await self._added.count_missing(client)
 
     def has_stored_nothing(self) -> bool:
         """Returns whether this run has neither added nor found a key, and did not resume an earlier run."""

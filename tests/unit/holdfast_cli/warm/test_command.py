@@ -16,6 +16,7 @@ from holdfast._shared.cached_values import ESCAPED, LOADING, PLACEHOLDER_MS, UNC
 from holdfast.errors import Reason
 from holdfast_cli.bulk import pipeline
 from holdfast_cli.bulk.pipeline import Pipeline
+from holdfast_cli.data import evictions
 from holdfast_cli.files.redis import keys
 from holdfast_cli.warm import markers, warming
 from holdfast_cli.warm.device_warming import DeviceWarming
@@ -105,6 +106,23 @@ def test_an_invalidation_wins(console, monkeypatch, owner, method, stored):
 
     assert (result.exit_code, console.stored()) == (0, stored)
     assert json.loads(result.stdout)["changed"] == 2 - len(stored)
+
+
+@pytest.mark.parametrize(("gone", "status"), [(1, 0), (2, 0), (10, 3)])
+def test_in_a_cache_that_evicts_a_few_invalidated_rows_are_no_failure(console, monkeypatch, gone, status):
+    """Many lost markers are, because those are what a cache without room evicts first."""
+
+    async def delete():
+        for key in range(gone):
+            await console.fake.delete(str(key))
+
+    console.sql("INSERT INTO t VALUES " + ", ".join(f"({key}, 1)" for key in range(20)))
+    before_first(monkeypatch, warming.Warming, "_write", delete)
+    monkeypatch.setattr(evictions, "evicted_between", lambda *_: 100)  # the fake evicts nothing
+
+    result = console.warm()
+
+    assert (result.exit_code, "the cache lacks" in result.stderr) == (status, bool(status))
 
 
 @pytest.mark.parametrize(
