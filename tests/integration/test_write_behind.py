@@ -250,13 +250,54 @@ def test_a_new_job_skips_existing_keys_only_if_it_is_told_to(site):
     assert rows == {"copied": [("new",), ("old",)], "skipped": [("new",)], "later": [("new",), ("old",)]}
 
 
+def test_a_queue_that_an_interrupted_command_has_left_decides_nothing_about_existing_keys(site):
+    with site.client("again") as client:
+        client.put("old", "1")
+        client.changes.create("write-behind.again", stores=True)
+        create = "write-behind create again -n again --table again --create-table"
+        assert "--no-copy" in str(site.run(create, ERROR))
+        site.run(create + " --copy")
+    assert site.sql("SELECT key FROM again") == [("old",)]
+
+
+def test_a_job_whose_key_or_queue_is_deleted_loses_nothing_without_a_word(site):
+    """Its successor continues from the queue. For another table, the copy that it has had does not count."""
+
+    def lose_job():
+        site.run("job pause raw/raw")
+        site.run("del v1/jobs/raw/raw -n holdfast.jobs")
+
+    create = "write-behind create raw -n raw --create-table --table"
+    with site.client("raw") as client:
+        client.put("old", "1")
+        site.run(f"{create} raw --copy")
+        lose_job()
+        client.put("queued", "2")
+        site.run(f"{create} raw")
+        client.changes.wait("queued")
+        assert site.sql("SELECT key FROM raw ORDER BY key") == [("old",), ("queued",)]
+
+        lose_job()
+        assert "--no-copy" in str(site.run(f"{create} raw_other", ERROR))
+        site.run(f"{create} raw_other --copy")
+        assert site.sql("SELECT key FROM raw_other ORDER BY key") == [("old",), ("queued",)]
+
+        site.run("consumer drop write-behind.raw -n raw --discard")
+        site.await_problem("raw/raw", "stopped", "its queue is gone")
+        client.put("unqueued", "3")
+        with pytest.raises(HoldfastError):
+            client.changes.wait("unqueued")
+        site.run("write-behind resolve raw/raw --trust cache")
+        eventually(lambda: len(site.sql("SELECT key FROM raw_other")) == 3, "the last key is stored")
+
+
 def test_a_command_that_fails_keeps_a_queue_that_it_has_found(site):
     """As after a recovery that has lost the job. The next one stores those writes."""
     with site.client("kept") as client:
         client.changes.create("write-behind.kept", stores=True, copies=True)
         client.put("k", "v")
         site.run("write-behind create kept -n kept --table kept --copy", ERROR)
-        site.run("write-behind create kept -n kept --table kept --create-table")
+        site.run("write-behind create kept -n kept --table kept --create-table --no-copy")
         client.changes.wait("k")
     assert site.sql("SELECT * FROM kept") == [("k", "v")]
 

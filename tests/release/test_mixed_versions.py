@@ -151,6 +151,26 @@ def test_the_sdk_command_line_and_worker_of_each_version_work_with_the_nodes_of_
         assert use(cluster, "finalized", release) == "today"
 
 
+def test_a_worker_of_the_release_gets_no_job_that_it_would_run_unsafely(
+    tmp_path: Path, release: Environment
+) -> None:
+    """It would send every column to the devices, and skip the keys that exist."""
+    database = tmp_path / "shop.db"
+    sql(database, "CREATE TABLE lamps (id TEXT PRIMARY KEY, level INTEGER, password TEXT)")
+    follow = "follow create lamps --devices --install -n shop-rows"
+    store = "write-behind create stock --table stock --create-table -n shop"
+    with closing(ProcessCluster(tmp_path, nodes=1)) as cluster:
+        cluster.start(init=True)
+        command(cluster, "namespace create shop")
+        command(cluster, "put old 1 -n shop")
+        with worker(cluster.endpoints, tmp_path, using.destinations(database, "shop"), release):
+            eventually(lambda: command(cluster, "job list")["workers"], "the worker is known")
+            assert "upgrade it, or name the columns" in command(cluster, follow, 3)["error"]
+            assert "upgrade it, or say with --copy" in command(cluster, store, 3)["error"]
+            command(cluster, f"{store} --copy")
+    assert sql(database, "SELECT key FROM stock") == [("old",)]
+
+
 def test_a_follow_job_continues_from_its_position_with_the_other_version(
     tmp_path: Path, release: Environment, today: Environment
 ) -> None:
@@ -162,7 +182,9 @@ def test_a_follow_job_continues_from_its_position_with_the_other_version(
     with closing(ProcessCluster(tmp_path, nodes=1, environment=release)) as cluster:
         cluster.start(init=True)
         with worker(cluster.endpoints, tmp_path, destinations, release):
-            command(cluster, "follow create lamps --devices --install -n fleet-rows")
+            line = f"follow create lamps --devices --install -n fleet-rows --endpoints {cluster.endpoints}"
+            program = [sys.executable, "-P", "-c", "from holdfast_cli.app import root; root()"]
+            subprocess.run([*program, *line.split()], env=release, check=True, timeout=120)
         first = command(cluster, "follow status lamps")["last_comparison"]
 
         for level, environment in enumerate((today, release)):

@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 from holdfast._admin.clients import admin_of, connected_cluster
 from holdfast._admin.jobs import Jobs
-from holdfast._shared.jobs.tables import MARKER_KEY, Comparison, Order, Settings
+from holdfast._shared.jobs.tables import MARKER_KEY, Comparison, Order, Settings, format_of
 from holdfast.errors import ConditionFailedError
 from holdfast.v1.tables_pb2 import TablesClaimRequest
 
@@ -99,8 +99,10 @@ class Opening:
         """Writes the columns that a job of 0.7.0 has sent into its definition."""
         job, settings, last_digest = self._run.job, self._settings, self._state.basis.get("columns")
         if added := unnamed.columns_to_add(job, settings, self._table.layout, last_digest):
-            named = job.settings | {"columns": msgspec.to_builtins(settings.columns + added)}
-            await Jobs(self._run.client).change(job, if_unchanged=True, settings=named)
+            settings = msgspec.structs.replace(settings, columns=settings.columns + added)
+            named = job.settings | {"columns": msgspec.to_builtins(settings.columns)}
+            jobs = Jobs(self._run.client)
+            await jobs.change(job, if_unchanged=True, settings=named, format=format_of(settings))
             await asyncio.Event().wait()  # the new definition starts the job again
 
     async def _migrate(self, change: Callable[[], None]) -> None:

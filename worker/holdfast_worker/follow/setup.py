@@ -12,7 +12,7 @@ from holdfast._admin.clients import admin_of, connected_cluster
 from holdfast._admin.jobs import POLL_S
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.records import Job
-from holdfast._shared.jobs.tables import Order, Settings, State
+from holdfast._shared.jobs.tables import Order, Settings, State, format_of
 from holdfast.v1.tables_pb2 import TablesReleaseRequest
 
 from holdfast_worker.procedures import ObstacleError, ProcedureError, RequestError, Tracker, UnfinishedError
@@ -40,15 +40,17 @@ class MissingTriggerError(ObstacleError):
 async def create(tracker: Tracker, job: Job, settings: Settings, *, replace: bool, waits: bool) -> Entry:
     """Creates or changes the job. A new one that fails before it has begun to compare is deleted again."""
     settings = await _with_new_order(tracker, settings, settings.order)
-    job = msgspec.structs.replace(job, settings=msgspec.to_builtins(settings))
+    job = msgspec.structs.replace(job, settings=msgspec.to_builtins(settings), format=format_of(settings))
     existing = await tracker.predecessor(job, replace=replace)
     if existing and (changed := [it for it in _FIXED if existing.settings.get(it) != job.settings[it]]):
         raise RequestError(f"--{changed[0]} of job {job.path} cannot change: delete the job first")
     if waits:
-        await tracker.check_can_run(job)
+        await tracker.check_can_run(msgspec.structs.replace(job, format=1))
+    if waits and job.format > 1:
+        await tracker.check_can_run(job, ", or name the columns that devices may read with --column")
     if existing:
         entry = await tracker.jobs.change(
-            existing, settings=job.settings, destination=job.destination, paused=False
+            existing, settings=job.settings, format=job.format, destination=job.destination, paused=False
         )
     else:
         entry = await tracker.jobs.create(job)

@@ -14,7 +14,7 @@ import msgspec
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.columns import looks_secret
 from holdfast._shared.jobs.records import DEFAULT_DESTINATION, Job
-from holdfast._shared.jobs.tables import COMPARE_EVERY_S, Settings, section_of
+from holdfast._shared.jobs.tables import COMPARE_EVERY_S, Settings, names_no_setting, section_of
 
 from holdfast_worker import sql_names
 from holdfast_worker.follow.dialect import Layout
@@ -34,7 +34,7 @@ def columns_to_add(job: Job, settings: Settings, layout: Layout, last_digest: st
 
     `last_digest` is that of the mapping with which the job has last run, if it has.
     """
-    if not settings.devices or any(section_of(field) == "desired" for _, field in settings.columns):
+    if not names_no_setting(settings):
         return ()
     sent = _sent(settings, layout, last_digest) if last_digest else None
     if sent is None and (others := _others(settings, layout, len(layout.columns))):

@@ -14,6 +14,8 @@ from holdfast_worker.write_behind.mapping import Mapping
 KIND: Final = "write-behind"
 FORMAT: Final = 2
 """The `Job.format` of a job that is created or changed. Stored jobs may have a lower one."""
+CHOICE_FORMAT: Final = 3
+"""That of a job with `Settings.needs_choice`. Workers of 0.7.0, which would skip the keys, leave it alone."""
 Revisions = tuple[tuple[bytes, int | None], ...]
 """The start of each range, with its revision or None if that is unknown."""
 Winner = Literal["cache", "database"]
@@ -80,6 +82,11 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     past: Past | None = None
     unclear: Winner | None = None
     restored: Revisions = ()
+
+    @property
+    def needs_choice(self) -> bool:
+        """Whether the first term has found keys, and nobody has said whether to store them."""
+        return self.is_new and not self.may_skip
 
     @property
     def layout(self) -> int:

@@ -17,6 +17,7 @@ from holdfast.errors import HoldfastError
 from holdfast_worker.procedures import FAILING, ProcedureError, RequestError, Tracker
 from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.settings import (
+    CHOICE_FORMAT,
     FORMAT,
     KIND,
     Past,
@@ -56,13 +57,15 @@ async def create(tracker: Tracker, job: Job, request: Request) -> Entry:
     A job that fails before it has written anything is deleted again.
     """
     client, jobs = tracker.client_for(job), tracker.jobs
-    await _check(tracker, job, request)
+    await _check(tracker, job, request, needs_choice=await _needs_choice(client, request))
     name = f"{KIND}.{job.name if len(KIND + job.name) < CONSUMER_NAME_MAX else job.id}"
     old = await _consumer(client, name)  # left by a lost job; it may still hold writes
-    copies = bool(request.copy or (old and old.copies))
+    copies = old.copies if old else bool(request.copy)
+    copy_number = old.copy_number + 1 if old and request.copy else 0  # its first copy may be over
     consumer = await client.changes.create(
-        name, prefix=request.prefix, stores=True, copies=copies, bytes_max=request.queue_bytes
-    )
+        name, prefix=request.prefix, stores=True, copies=copies, copy_number=copy_number,
+        bytes_max=request.queue_bytes,
+    )  # fmt: skip
     settings = Settings(
         mapping=request.mapping, prefix=prefix_text(request.prefix), consumer_id=consumer.id,
         incarnation=consumer.incarnation, queue_bytes=request.queue_bytes,
@@ -71,9 +74,9 @@ async def create(tracker: Tracker, job: Job, request: Request) -> Entry:
     )  # fmt: skip
     try:
         existing = [each async for each in client.scan(prefix=request.prefix, limit=1, keys_only=True)]
-        may_skip = request.copy is not None or not (existing and await _has_rows(client, request))
+        may_skip = not await _needs_choice(client, request)  # again, because only now are new keys queued
         settings = msgspec.structs.replace(settings, begins_empty=not existing, may_skip=may_skip)
-        entry = await jobs.create(job, consumer=name, settings=_plain(settings), format=FORMAT)
+        entry = await jobs.create(job, consumer=name, settings=_plain(settings), format=_format(settings))
     except HoldfastError as error:
         advice = f"Run the command again, or `holdfast consumer drop {name} -n {job.namespace}`"
         raise ProcedureError(f"{error}. Its queue exists. {advice}", error) from None
@@ -87,17 +90,26 @@ async def create(tracker: Tracker, job: Job, request: Request) -> Entry:
     return entry
 
 
-async def _has_rows(client: Client, request: Request) -> bool:
-    """Returns whether a key at the prefix would get a row, which a fleet's schema or tombstone would not."""
+async def _needs_choice(client: Client, request: Request) -> bool:
+    """Returns whether the request is silent on keys that exist. A fleet's schema or tombstone gets no row."""
+    if request.copy is not None:
+        return False
     async for each in client.scan(prefix=request.prefix, keys_only=True):
         if not (request.mapping.devices and each.key.startswith(b"\xff")):
             return True
     return False
 
 
-async def _check(tracker: Tracker, job: Job, request: Request) -> None:
+async def _check(tracker: Tracker, job: Job, request: Request, *, needs_choice: bool) -> None:
     if request.waits:
         await tracker.check_can_run(msgspec.structs.replace(job, format=FORMAT))
+    if request.waits and needs_choice:
+        advice = ", or say with --copy or --no-copy whether to store the keys that exist"
+        await tracker.check_can_run(msgspec.structs.replace(job, format=CHOICE_FORMAT), advice)
+
+
+def _format(settings: Settings) -> int:
+    return CHOICE_FORMAT if settings.needs_choice else FORMAT
 
 
 async def replace(tracker: Tracker, job: Job, destination: str, request: Request) -> Entry:
@@ -108,7 +120,9 @@ async def replace(tracker: Tracker, job: Job, destination: str, request: Request
     client, settings = tracker.client_for(job), settings_of(job)
     if request.prefix != (prefix := settings.prefix_bytes):
         raise RequestError(f"job {job.path} has the prefix {bytes_text(prefix)!r}, which cannot change")
-    await _check(tracker, msgspec.structs.replace(job, destination=destination), request)
+    settings = msgspec.structs.replace(settings, may_skip=settings.may_skip or request.copy is False)
+    moved = msgspec.structs.replace(job, destination=destination)
+    await _check(tracker, moved, request, needs_choice=settings.needs_choice)
     if request.copy:
         tracker.note(
             f"nothing is copied; for that, run `holdfast write-behind resolve {job.path} --trust cache`"
@@ -120,9 +134,10 @@ async def replace(tracker: Tracker, job: Job, destination: str, request: Request
     settings = msgspec.structs.replace(
         settings, mapping=request.mapping, creates_table=request.creates_table,
         queue_bytes=request.queue_bytes or settings.queue_bytes, takes_over=request.takes_over,
-        may_skip=settings.may_skip or request.copy is False,
     )  # fmt: skip
-    entry = await tracker.jobs.change(job, settings=_plain(settings), destination=destination, format=FORMAT)
+    entry = await tracker.jobs.change(
+        job, settings=_plain(settings), destination=destination, format=_format(settings)
+    )
     return await tracker.restarted(job) if request.waits else entry
 
 

@@ -29,11 +29,12 @@ class Kind(NamedTuple):
 
 KINDS: Final = {
     "write-behind": Kind(
-        "holdfast_worker.write_behind.job", "database", format=2, consumer=r"write-behind\..+"
+        "holdfast_worker.write_behind.job", "database", format=3, consumer=r"write-behind\..+"
     ),
     "follow": Kind(
         "holdfast_worker.follow.job",
         "database",
+        format=2,
         deleted_by="holdfast follow delete {path}",
         keeps="a trigger in its database",
     ),

@@ -65,6 +65,16 @@ def section_of(field: str) -> str:
     return field.partition("/")[0]
 
 
+def names_no_setting(settings: Settings) -> bool:
+    """Returns whether a job for devices names no column as a setting."""
+    return settings.devices and not any(section_of(field) == "desired" for _, field in settings.columns)
+
+
+def format_of(settings: Settings) -> int:
+    """Returns the job's `Job.format`. Workers of 0.7.0 leave 2 alone; they would send all columns."""
+    return 2 if names_no_setting(settings) else 1
+
+
 def kept_keys_text(path: str, count: int) -> str:
     """Explains why a job for cached keys is not current while its `State.unconfirmed` is `count`."""
     compare = f"holdfast follow compare {path}"

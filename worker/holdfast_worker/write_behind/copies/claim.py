@@ -179,13 +179,19 @@ class Claim:
             return False
         return seen.position > 0 or bool(seen.notes.reach.term)
 
+    def _continues(self, seen: Position | None) -> bool:
+        """Returns whether an earlier job has written the table from this job's queue."""
+        if seen is None:
+            return False
+        return seen.notes.reach.consumer_id == self._settings.consumer_id and self._is_own(seen.notes.reach)
+
     def _check_skips_nothing(self, seen: Position | None) -> None:
         """Raises StoppedError if a new job would leave out the keys that exist, and nobody has said so.
 
-        A job that inherits a queue continues an earlier one, for which that was decided.
+        A job whose queue has fed the table before continues an earlier one, for which that was decided.
         """
         settings, path = self._settings, self._run.job.path
-        if not settings.is_new or settings.may_skip or settings.past or self._begins_by_comparing(seen):
+        if not settings.needs_choice or self._continues(seen) or self._begins_by_comparing(seen):
             return
         raise StoppedError(
             f"there are keys at {bytes_text(settings.prefix_bytes)!r} already, which table {self._label} may"
