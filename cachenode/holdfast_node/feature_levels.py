@@ -19,7 +19,8 @@ FEATURES: Final = {
     9: (
         "only nodes of 0.8.0 or later can join the cluster or open its data",
         "an unsafe cordon by id is refused for clients of 0.7.0 too",
-        "mirrors copy the revocations of their sources",
+        "mirrors copy the revocations of their sources, and refuse settings of their own",
+        "a new token needs a TTL or `never_expires`",
         "new namespaces without a policy, and `default` with clock or adaptive, evict only keys with a TTL",
         "a touch needs a TTL, an increment an amount, and a range delete a bound or `all_keys`",
         "a put cannot destroy a device's document, and a rollout for all devices needs `all_devices`",

@@ -1,6 +1,6 @@
 """Decides which breaks of the latest release's interfaces the changelog's upgrade steps name.
 
-A step is a row of the table under "Upgrade steps" in the section "Unreleased". Only its first cell counts,
+A step is a row of a table under "Upgrade steps" in the section "Unreleased". Only its first cell counts,
 because the second one names what to use instead. That cell must have each name of a break, whole, in
 backticks. So naming a class or a command does not cover its methods or options.
 """
