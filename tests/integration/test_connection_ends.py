@@ -137,7 +137,7 @@ def test_a_resumed_session_has_the_certificate_of_the_first(secured):
                 ]
                 assert second.session_reused
                 assert [(each.holder.name, len(each.certificate.keys)) for each in shown] == [
-                    ("tester", 3)  # its key, that of its CA, and its issue
+                    ("tester", 4)  # its key, that of its CA, the time of issue, and its names
                 ] * 2
 
     asyncio.run(main())

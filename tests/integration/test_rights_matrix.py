@@ -150,7 +150,7 @@ def operations(prefix, keys):
     key = prefix + b"k"
     yield from (("r", "get", level) for level in LEVELS)
     yield from (("r", "scan", {"range": keys, **level}) for level in LEVELS)
-    yield "w", "delete", {"range": keys}
+    yield "w", "delete", {"range": keys if prefix else {**keys, "start": b"\0"}}
     yield "w", "compare_and_set", {"value": b"1"}
     yield "w", "put", {"value": b"1"}
     yield "rw", "put", {"value": b"1", "return_previous": True}

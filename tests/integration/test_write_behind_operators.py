@@ -127,7 +127,7 @@ def test_a_comparison_that_is_interrupted_and_repeated_ends_as_one_that_is_not(r
         assert "2 keys (added, changed)" in restored(f"write-behind resolve {name}/{name}", fails=True)
         restored(f"write-behind resolve {name}/{name} --unclear database")
     else:
-        restored(f"{REPETITIONS[who]} {name}")
+        restored(f"{REPETITIONS[who]} {name}/{name}")
     eventually(lambda: "storing in" in restored(f"job show {name}"), "the copy has ended")
     restored.write(name, last="v3")
 

@@ -44,7 +44,12 @@ def test_the_removals_of_a_tree_are_stored_in_their_real_order(tmp_path: Path) -
 
             for key, revision in (("a", renewed), ("later", later), ("earlier", earlier)):
                 client.changes.wait(key, revision)
-            with pytest.raises(HoldfastError, match="earlier removal"):
+            with pytest.raises(HoldfastError, match="only a user who may read"):
                 client.changes.wait("b", protected)
+            with (
+                cluster.connect(cluster.token, namespace="tree") as reader,
+                pytest.raises(HoldfastError, match="earlier removal"),
+            ):
+                reader.changes.wait("b", protected)
     rows = sql(file, "SELECT * FROM tree WHERE key <> 'root' ORDER BY key")
     assert rows == [("a", "root", None), ("b", "root", 1), ("earlier", "b", None), ("later", "a", None)]

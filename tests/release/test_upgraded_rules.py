@@ -84,7 +84,7 @@ def test_rules_and_deleted_versions_outlast_the_upgrade_a_restore_and_a_dump(tmp
                 client.devices.update(NAMES[4], {"level": 500})
 
         command(cluster, "namespace create loaded --noevict --replicas 1")
-        command(cluster, f"load -n loaded {tmp_path}/fleet.jsonl")
+        command(cluster, f"load -n loaded {tmp_path}/fleet.jsonl --ttls-from now")
         with connect(cluster, "loaded") as client:
             assert_rules(client, NAMES)
         verified(cluster)

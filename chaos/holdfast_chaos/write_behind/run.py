@@ -137,7 +137,7 @@ class _Run:
         await self._cluster.admin.pause_planner()
         keys = max(SHARDS_MAX * 4, int(self._options.rate / 4))
         for words in (
-            f"namespace set {NAMESPACE} --max-keys {keys}",
+            f"namespace set {NAMESPACE} --max-keys {keys} --eviction adaptive",
             f"write-behind create {JOB} --table {TABLE} --prefix {PREFIX}",
         ):
             await checked_cli(*words.split(), "--endpoints", self._cluster.endpoints, "--timeout", "30s")
