@@ -251,10 +251,8 @@ groups:
           summary: "{{ $labels.instance }} of cluster {{ $labels.cluster }} needs over 80 % of its disk space"
           action: "Enlarge the disk, delete keys or add nodes."
       - alert: HoldfastShardNearlyFull
-        # A shard that evicts is meant to be full.
-        expr: >-
-          max by (cluster, shard) (holdfast_shard_bytes / holdfast_shard_budget_bytes) > 0.9
-          unless on (cluster, shard) holdfast_shard_evicts == 1
+        # Only keys that cannot be evicted count, because a cache is meant to be full.
+        expr: max by (cluster, shard) (holdfast_shard_kept_bytes / holdfast_shard_budget_bytes) > 0.9
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -262,13 +260,11 @@ groups:
           summary: "Shard {{ $labels.shard }} of cluster {{ $labels.cluster }} uses over 90 % of its budget, and will soon refuse writes"
           action: "Run holdfast shard show {{ $labels.shard }}. Delete keys, raise the namespace's budget, or split the shard."
       - alert: HoldfastNamespaceNearLimit
-        # A namespace that evicts is meant to be full.
+        # Only keys that cannot be evicted count, because a cache is meant to be full.
         expr: >-
           (
-            (
-              label_replace(sum by (cluster, namespace) (holdfast_namespace_bytes), "limit", "bytes", "", "")
-              or label_replace(sum by (cluster, namespace) (holdfast_namespace_keys), "limit", "keys", "", "")
-            ) unless on (cluster, namespace) holdfast_namespace_evicts == 1
+            label_replace(sum by (cluster, namespace) (holdfast_namespace_kept_bytes), "limit", "bytes", "", "")
+            or label_replace(sum by (cluster, namespace) (holdfast_namespace_kept_keys), "limit", "keys", "", "")
             or label_replace(sum by (cluster, namespace) (holdfast_namespace_watches), "limit", "watches", "", "")
             or label_replace(sum by (cluster, namespace) (rate(holdfast_namespace_operations_total[2m])), "limit", "operations_per_s", "", "")
             or label_replace(sum by (cluster, namespace) (rate(holdfast_namespace_traffic_bytes_total[2m])), "limit", "bytes_per_s", "", "")

@@ -107,6 +107,7 @@ POLICIES = st.builds(
     epoch=st.just(0),
     consumers=st.just(()),
     queue_bytes_max=st.just(0),
+    kept_bytes_max=st.just(0),
     mirror=st.just(NO_MIRROR),
 ).map(lambda policy: policy.with_slice(policy.slice, policy.budget_bytes))
 

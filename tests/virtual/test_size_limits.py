@@ -17,7 +17,7 @@ async def test_a_cache_evicts_at_its_limit_under_a_bulk_load(cluster):
     """No write fails, and most of the limit is used."""
     await cluster.create("cache", hashed=True, shards=4, limits={"keys": 1000})
     client = await cluster.client("cache")
-    await client.put_many({f"k{i:05}": b"v" for i in range(6000)})
+    await client.put_many({f"k{i:05}": b"v" for i in range(6000)}, ttl_ms=3_600_000)
 
     async def is_near_the_limit():
         return 850 <= len([item async for item in client.scan(keys_only=True)]) <= 1000

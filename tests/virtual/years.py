@@ -81,7 +81,9 @@ class Years:
         await self.call("Access/SetUser", name="ci", create=True)
         await self.call("Access/RevokeCertificate", key="a" * 64, name="stolen")
         for days in (0, 3000):
-            created = await self.call("Access/CreateToken", user="ci", ttl_ms=1000 * DAY_S * days)
+            created = await self.call(
+                "Access/CreateToken", user="ci", ttl_ms=1000 * DAY_S * days, never_expires=not days
+            )
             self.valid_tokens.add(created.token.id)
             await self._put(self._cache, b"lasting/%d" % days, b"first", days)
         await self._put(self._cache, b"three years", b"first", 1100)
