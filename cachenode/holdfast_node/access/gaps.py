@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from holdfast._shared.jobs.kinds import job_kind_of
 from holdfast.errors import HoldfastError, Reason, error
 
 from holdfast_node.access.table import GAPS, AccessTable, Rows
@@ -23,8 +22,7 @@ def has_gap(table: AccessTable, consumer: Consumer) -> bool:
 def with_gaps(table: AccessTable, existing: Iterable[Consumer], lost: Iterable[Consumer]) -> Rows:
     """Returns the row that adds the `lost` consumers to those `existing` ones that still have a gap."""
     earlier = (each for each in existing if has_gap(table, each))
-    new = (each for each in lost if not _handles_gaps(each))
-    return {GAPS: b"".join(sorted({_word(each) for each in (*earlier, *new)}))}
+    return {GAPS: b"".join(sorted({_word(each) for each in (*earlier, *lost)}))}
 
 
 def refusal(namespace: str, consumer: Consumer) -> HoldfastError:
@@ -34,11 +32,6 @@ def refusal(namespace: str, consumer: Consumer) -> HoldfastError:
         f" {consumer.name} -n {namespace}`, or set its copy_number to {consumer.copy_number + 1}"
     )
     return error(Reason.UNKNOWN_CONSUMER, message, field="consumer")
-
-
-def _handles_gaps(consumer: Consumer) -> bool:
-    """Returns whether its reader expects a new copy at any time, or is a job, which checks for itself."""
-    return consumer.starts_over or consumer.is_of_write_behind or bool(job_kind_of(consumer.name))
 
 
 def _word(consumer: Consumer) -> bytes:

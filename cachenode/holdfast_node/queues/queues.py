@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.consumers import READER
+from holdfast._shared.jobs.kinds import job_kind_of
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.types import Outcome
@@ -18,6 +19,7 @@ from holdfast.v1.placement_pb2 import SetNamespaceRequest
 from holdfast.v1.types_pb2 import LEVEL_ANY
 
 from holdfast_node.access import gaps
+from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.cache.queues.consuming import NEEDS_LEASE
 from holdfast_node.node.node import NodeCore
@@ -87,7 +89,7 @@ class Queues:
     async def check_no_gap(self, namespace: str, consumer: Consumer, call: Call) -> None:
         """Refuses a consumer that has missed changes, unless this node soon hears that it was resumed."""
         until = self._wait_for_news_until(call)
-        while gaps.has_gap(self._context.authorizer.table, consumer):
+        while must_resume(self._context.authorizer.table, consumer):
             if self._context.now() >= until:
                 raise gaps.refusal(namespace, consumer)
             await asyncio.sleep(PAUSE_S)
@@ -246,3 +248,13 @@ def abandon(tasks: list[asyncio.Task[Any]]) -> None:
     for task in tasks:
         if not task.cancel() and not task.cancelled():
             task.exception()
+
+
+def must_resume(table: AccessTable, consumer: Consumer) -> bool:
+    """Returns whether the consumer has missed changes, and its reader would not notice."""
+    return gaps.has_gap(table, consumer) and not _handles_gaps(consumer)
+
+
+def _handles_gaps(consumer: Consumer) -> bool:
+    """Returns whether its reader expects a new copy at any time, or is a job, which checks for itself."""
+    return consumer.starts_over or consumer.is_of_write_behind or bool(job_kind_of(consumer.name))

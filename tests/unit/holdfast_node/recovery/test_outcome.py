@@ -10,7 +10,6 @@ from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
 from holdfast.units import Units
-from holdfast_node.access.gaps import has_gap
 from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.encoding.commands import policy_message
 from holdfast_node.cache.policy import Consumer, Eviction, Mirror, Policy, Role
@@ -21,6 +20,7 @@ from holdfast_node.placement.cluster import Namespace, Node, StoredShard
 from holdfast_node.placement.commands import Bootstrap
 from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
 from holdfast_node.placement.state import PlacementState
+from holdfast_node.queues.queues import must_resume
 from holdfast_node.recovery.new_cluster import JUMP, new_cluster
 from holdfast_node.recovery.outcome import decide
 from holdfast_node.v1 import recovery_pb2 as pb
@@ -175,9 +175,9 @@ def test_consumers_of_a_rebuilt_range_have_a_gap_until_they_ask_for_a_copy():
     outcome = outcome_of(survey(1, held(shard(2), policy=policy), epoch=5))
     table = new_cluster(outcome, ATTEMPT, 1).state.access
 
-    assert has_gap(table, own)
+    assert must_resume(table, own)
     assert not any(
-        has_gap(table, each) for each in (*others, own._replace(copy_number=1), own._replace(id=9))
+        must_resume(table, each) for each in (*others, own._replace(copy_number=1), own._replace(id=9))
     )
 
 
