@@ -251,13 +251,13 @@ def test_a_new_job_skips_existing_keys_only_if_it_is_told_to(site):
 
 
 def test_a_queue_that_an_interrupted_command_has_left_decides_nothing_about_existing_keys(site):
-    with site.client("again") as client:
+    with site.client("interrupted") as client:
         client.put("old", "1")
-        client.changes.create("write-behind.again", stores=True)
-        create = "write-behind create again -n again --table again --create-table"
+        client.changes.create("write-behind.interrupted", stores=True)
+        create = "write-behind create interrupted -n interrupted --table interrupted --create-table"
         assert "--no-copy" in str(site.run(create, ERROR))
         site.run(create + " --copy")
-    assert site.sql("SELECT key FROM again") == [("old",)]
+    assert site.sql("SELECT key FROM interrupted") == [("old",)]
 
 
 def test_a_job_whose_key_or_queue_is_deleted_loses_nothing_without_a_word(site):
