@@ -17,6 +17,7 @@ The exit status is 1 if a row could not be shown.
 from __future__ import annotations
 
 import argparse
+import logging
 import shutil
 import sys
 import tempfile
@@ -130,6 +131,7 @@ def bench_of(options: argparse.Namespace, folder: Path) -> Bench:
 def main() -> None:
     options = options_of(sys.argv[1:])
     exit_on_sigterm()
+    logging.getLogger("holdfast").addHandler(logging.NullHandler())  # clients warn of each frozen cluster
     options.folder.mkdir(parents=True, exist_ok=True)
     metadata: dict[str, Any] = {
         "commit": machine.commit(),

@@ -14,6 +14,7 @@ from __future__ import annotations
 import atexit
 import gc
 import io
+import logging
 import os
 import signal
 import sys
@@ -63,6 +64,7 @@ def main() -> None:
         ):  # log rotation tools send these signals, even during startup
             signal.signal(number, signal.SIG_IGN)
     sys.excepthook = _print_redacted_traceback
+    logging.getLogger("holdfast").addHandler(logging.NullHandler())  # commands report failures themselves
     atexit.register(gc.freeze)  # skips the final garbage collection over all loaded modules
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):  # a closed stream is None

@@ -34,7 +34,7 @@ LISTED_MAX: Final = 3  # causes or shards in one line
 WATCH_ATTEMPTS: Final = 10  # about 0.7 s: longer than an election
 
 LOGGER: Final = logging.getLogger("holdfast")
-LOGGER.addHandler(logging.NullHandler())  # otherwise Python prints warnings of programs without logging
+"""It has no handler, not even a NullHandler, so Python prints its warnings if the program sets up none."""
 
 
 class RepeatLimit:

@@ -3,6 +3,8 @@
 import asyncio
 import logging
 import socket
+import subprocess
+import sys
 from contextlib import suppress
 
 import holdfast
@@ -54,11 +56,28 @@ def lines(monkeypatch):
     session_log.LOGGER.manager._clear_cache()
 
 
-def test_a_program_without_logging_prints_nothing(capfd):
-    """Python prints warnings of libraries that have no handler."""
-    session_log.LOGGER.warning("lost node 1")
+@pytest.mark.parametrize(
+    "setup",
+    [
+        "",
+        "logging.basicConfig()",
+        "import django, django.conf; django.conf.settings.configure(); django.setup()",
+    ],
+    ids=["none", "basic", "django"],
+)
+def test_a_warning_is_printed_once_whatever_the_setup_of_logging(setup):
+    """It needs a process of its own, because pytest adds handlers."""
+    program = f"""
+import logging
+from holdfast._session.session_log import LOGGER
+{setup}
+LOGGER.info("connected")
+LOGGER.warning("lost node 1")
+logging.getLogger("holdfast.patterns").warning("not cached")
+"""
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
 
-    assert capfd.readouterr().err == ""
+    assert [line.rpartition(":")[2] for line in ended.stderr.splitlines()] == ["lost node 1", "not cached"]
 
 
 def test_a_new_leader_is_no_reason_for_a_warning(lines, monkeypatch):
