@@ -17,6 +17,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Function;
+import java.util.regex.Pattern;
 
 /** The cluster's side of a {@link LoadingCache}: it finds values, takes tickets and fills them. */
 final class CacheStore {
@@ -26,6 +27,11 @@ final class CacheStore {
     static final int AWAITED_LOADS_MAX = 2;
     /** It is short, so that a node which waits for another caller's load is not taken for a frozen one. */
     private static final long NODE_WAIT_MS = 100;
+
+    /** A node's own words for these two quote the database's error, which may quote the row. */
+    private static final String ROW_IS_BEHIND = "write-behind has not yet stored its change: see `holdfast job list`";
+
+    private static final Pattern REFUSAL = Pattern.compile("(?s)(?<=has refused the key): .*");
 
     private static final Executor IN_A_SECOND = CompletableFuture.delayedExecutor(1, SECONDS, Threads.BACKGROUND);
 
@@ -44,6 +50,10 @@ final class CacheStore {
 
     boolean hasWriteBehind(ByteString key) {
         return settings.hasWriteBehind() || pipeline.writeBehind.covers(key);
+    }
+
+    String logged(ByteString key) {
+        return StoredKeys.logged(settings.prefix(), key);
     }
 
     /** Tries the near cache and a plain get. If neither has a hit, it runs {@code onMiss}. */
@@ -201,7 +211,7 @@ final class CacheStore {
             case STATE_VALUE -> takeValue(read, response, request);
             case STATE_ROW_IS_BEHIND -> {
                 if (read.waitedMs() <= caller.effectiveTimeoutMs()) yield false;
-                throw cannotLoad(Reason.REASON_DEADLINE, read, response.getReason());
+                throw cannotLoad(Reason.REASON_DEADLINE, read, ROW_IS_BEHIND);
             }
             default -> takeTicket(read, response);
         };
@@ -213,7 +223,10 @@ final class CacheStore {
             return true;
         } catch (RuntimeException ofCodec) {
             boolean isUsual = ofCodec.getCause() instanceof InvalidClassException; // after each start
-            if (!isUsual) telemetry.warn("a value cannot be decoded, so it is loaded again: " + ofCodec);
+            var message = "the value of %s cannot be decoded (%s), so it is loaded again";
+            if (!isUsual)
+                telemetry.warn(
+                        message.formatted(logged(read.key), ofCodec.getClass().getName()));
             request.setRejectedRevision(response.getRevision());
             return false;
         }
@@ -235,11 +248,11 @@ final class CacheStore {
 
     private void bypass(CacheRead<?> read, String reason) {
         read.outcome = Outcome.BYPASS;
-        telemetry.warn("values are not cached: " + reason);
+        telemetry.warn("values are not cached, such as that of " + logged(read.key) + ": "
+                + REFUSAL.matcher(reason).replaceFirst(""));
     }
 
-    private static HoldfastException cannotLoad(Reason reason, CacheRead<?> read, String why) {
-        return new HoldfastException(
-                Failures.refused(reason, "\"" + read.key.toStringUtf8() + "\" cannot be loaded: " + why));
+    private HoldfastException cannotLoad(Reason reason, CacheRead<?> read, String why) {
+        return new HoldfastException(Failures.refused(reason, logged(read.key) + " cannot be loaded: " + why));
     }
 }

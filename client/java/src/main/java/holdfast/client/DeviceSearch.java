@@ -86,8 +86,9 @@ final class DeviceSearch {
         if (!next.isEmpty()) return;
         doubts.forEach((doubt, count) -> {
             if (hasFound && doubt.kind == DeviceDoubt.Kind.KIND_MISSING) return;
-            var message = "The condition \"%s\" has no clear answer for %d devices: %s";
-            Log.LOGGER.log(WARNING, message.formatted(doubt.about, count, doubt.kind));
+            var path = doubt.about.split("[=!<>~ ]", 2)[0]; // The rest is a value.
+            var message = "The condition on \"%s\" has no clear answer for %d devices: %s";
+            Log.LOGGER.log(WARNING, message.formatted(path, count, doubt.kind));
         });
     }
 

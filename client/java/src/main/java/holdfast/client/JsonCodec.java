@@ -3,8 +3,11 @@ package holdfast.client;
 import com.google.protobuf.ByteString;
 import java.lang.reflect.Type;
 import java.util.LinkedHashSet;
+import java.util.Map;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
+import java.util.stream.Stream;
 import tools.jackson.core.JacksonException;
 import tools.jackson.databind.ObjectReader;
 import tools.jackson.databind.ObjectWriter;
@@ -52,21 +55,39 @@ public final class JsonCodec {
             json = writer.writeValueAsBytes(value);
             path = new Comparison().difference(value, reader.readValue(json));
         } catch (RuntimeException | StackOverflowError failure) {
-            var place = failure instanceof JacksonException known
-                            && !known.getPath().isEmpty()
-                    ? known.getPathReference()
-                    : "value";
-            if (place.length() > PLACE_CHARS_MAX) place = place.substring(0, PLACE_CHARS_MAX) + "...";
-            throw refusal(reader, failure.getClass().getSimpleName() + " at " + place, failure);
+            // Its message may quote the value, so it is not even the cause.
+            throw refusal(reader, failure.getClass().getSimpleName() + " at " + placeOf(failure));
         }
-        if (path.isPresent()) throw refusal(reader, "value" + path.get() + " differs", null);
+        if (path.isPresent()) throw refusal(reader, "value" + path.get() + " differs");
         return ByteString.copyFrom(json);
     }
 
-    private static UncacheableValueException refusal(ObjectReader reader, String problem, Throwable cause) {
+    /** Names only declared fields, because any other name is the key of a map, which may be personal data. */
+    private static String placeOf(Throwable failure) {
+        var place = new StringBuilder("value");
+        if (!(failure instanceof JacksonException known)) return place.toString();
+        for (var step : known.getPath()) {
+            if (place.length() > PLACE_CHARS_MAX) return place + "...";
+            if (step.getIndex() >= 0) place.append("[" + step.getIndex() + "]");
+            else if (hasField(step.from(), step.getPropertyName())) place.append("." + step.getPropertyName());
+            else place.append("[*]");
+        }
+        return place.toString();
+    }
+
+    /** @param owner an object, its class, or null */
+    private static boolean hasField(Object owner, String name) {
+        if (owner == null || owner instanceof Map) return false;
+        Class<?> whole = owner instanceof Class<?> type ? type : owner.getClass();
+        return Stream.<Class<?>>iterate(whole, Objects::nonNull, Class::getSuperclass)
+                .flatMap(type -> Stream.of(type.getDeclaredFields()))
+                .anyMatch(field -> field.getName().equals(name));
+    }
+
+    private static UncacheableValueException refusal(ObjectReader reader, String problem) {
         var message =
                 "a %s does not come back from its JSON unchanged (%s): use a record of plain values, or your own Codec";
         return new UncacheableValueException(
-                message.formatted(reader.getValueType().toCanonical(), problem), cause);
+                message.formatted(reader.getValueType().toCanonical(), problem), null);
     }
 }

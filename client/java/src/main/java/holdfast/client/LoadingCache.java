@@ -148,6 +148,11 @@ public final class LoadingCache<V> {
         return pipeline.invalidations.covers(wholeKey(key));
     }
 
+    /** Names a key for a log without showing it: the prefix, # and the start of a hash, as in Holdfast's own logs. */
+    public String loggedKey(String key) {
+        return store.logged(wholeKey(key));
+    }
+
     /**
      * Writes a value that write-behind stores in the database. Without {@link CacheBuilder#writeBehind} it is refused,
      * because two writers could reach the database and the cache in different orders.
@@ -187,9 +192,10 @@ public final class LoadingCache<V> {
             throw unchecked;
         } catch (InterruptedException interrupted) {
             Thread.currentThread().interrupt();
-            throw new CompletionException(interrupted);
+            throw new CompletionException("the loader was interrupted", interrupted);
         } catch (Exception checked) {
-            throw new CompletionException(checked);
+            throw new CompletionException(
+                    "the loader has thrown " + checked.getClass().getName(), checked);
         }
     }
 

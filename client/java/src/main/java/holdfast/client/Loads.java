@@ -2,7 +2,6 @@ package holdfast.client;
 
 import static holdfast.client.CacheStore.AWAITED_LOADS_MAX;
 import static holdfast.client.CacheStore.LOAD_WAIT_MS;
-import static holdfast.client.Options.require;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import com.google.protobuf.ByteString;
@@ -65,10 +64,9 @@ final class Loads {
      * @param loader gives the read its result
      */
     void resolve(CacheRead<?> read, Runnable loader) {
-        require(
-                !ENCLOSING.get().contains(nameOf(read)),
-                "the loader of \"%s\" asks for its own key",
-                read.key.toStringUtf8());
+        if (ENCLOSING.get().contains(nameOf(read))) {
+            throw new IllegalArgumentException("the loader of " + store.logged(read.key) + " asks for its own key");
+        }
         while (!read.hasResult()) {
             checkCancellation();
             var own = new Flight(Clock.nowMs() + LOAD_WAIT_MS, isInsideLoader(), new CompletableFuture<>());

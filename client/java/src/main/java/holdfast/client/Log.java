@@ -1,6 +1,6 @@
 package holdfast.client;
 
-/** The package's logger. Keys may be personal data, so messages name only prefixes. */
+/** The package's logger. Messages have no values, and name a key only by {@link StoredKeys#logged}. */
 final class Log {
     static final System.Logger LOGGER = System.getLogger("holdfast");
 

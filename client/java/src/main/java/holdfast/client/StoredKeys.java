@@ -13,6 +13,7 @@ final class StoredKeys {
     /** The start of a long key that is stored unchanged. A byte that UTF-8 lacks and a hash follow it. */
     private static final int PREFIX_BYTES_MAX = KEY_BYTES_MAX - 65;
 
+    private static final int LOGGED_DIGITS = 8;
     private static final ByteString SEPARATOR = ByteString.copyFrom(new byte[] {(byte) 0xff});
 
     private StoredKeys() {}
@@ -32,6 +33,12 @@ final class StoredKeys {
         var key = prefix.concat(Codec.UTF8.encode().apply(name));
         require(key.size() <= KEY_BYTES_MAX, "a key may have 1024 bytes with its prefix, not %s", key.size());
         return key;
+    }
+
+    /** Names a stored key in a log without showing it, as the nodes and the other languages do: user/#27a51f82. */
+    static String logged(ByteString prefix, ByteString key) {
+        var oneLine = prefix.toStringUtf8().replaceAll("\\p{Cc}", "?");
+        return oneLine + "#" + hashOf(key).substring(0, LOGGED_DIGITS).toStringUtf8();
     }
 
     private static ByteString hashOf(ByteString key) {

@@ -7,7 +7,10 @@ package holdfast.client;
 public final class UncacheableValueException extends IllegalArgumentException {
     private static final long serialVersionUID = 1;
 
-    /** @param cause may be null */
+    /**
+     * @param message is logged, so it should name the type and not the value
+     * @param cause may be null
+     */
     public UncacheableValueException(String message, Throwable cause) {
         super(message, cause);
     }

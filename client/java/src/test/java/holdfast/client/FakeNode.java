@@ -84,6 +84,9 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
     /** If it is set, the next delete of a prefix fails with it. */
     volatile Types.Error unaryFailure;
 
+    /** If it is set, it answers every Load. */
+    volatile LoadResponse loadResponse;
+
     /** True: the map lacks its address, as if the endpoint were a load balancer. */
     volatile boolean isBalanced;
 
@@ -225,7 +228,7 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
         } else {
             response.setState(LoadResponse.State.STATE_VALUE).setValue(found.getValue());
         }
-        responses.onNext(response.build());
+        responses.onNext(loadResponse == null ? response.build() : loadResponse);
         responses.onCompleted();
     }
 
