@@ -5,8 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
-	"slices"
+	"reflect"
 	"time"
 
 	pb "holdfast.invalid/holdfast/holdfastv1"
@@ -20,14 +19,12 @@ const (
 )
 
 var (
-	// ErrNotFound is what a loader returns if the database has nothing for its key. GetOrLoad caches and returns it.
+	// ErrNotFound is what a loader returns if the database has nothing for its key. GetOrLoad caches it if it is not
+	// wrapped and comes with the zero value, because that is all that a hit can return.
 	ErrNotFound = errors.New("holdfast: not found")
 	// ErrInvalidationPending means that the cluster has not confirmed an invalidation. The client retries it, and bypasses
 	// the key until it has succeeded. Meanwhile, other processes may still read the old value.
 	ErrInvalidationPending = errors.New("holdfast: the invalidation is pending")
-
-	// errUncacheable ends a load whose caller has its value already. Nobody else may have that value.
-	errUncacheable = errors.New("holdfast: the value cannot be cached")
 )
 
 // CacheConfig describes a Cache. Prefix and TTL are required.
@@ -60,7 +57,7 @@ type CacheConfig struct {
 // Create one for each prefix, and share it among all goroutines.
 type Cache[V any] struct {
 	*cacheCore
-	usesJSON bool
+	codec codec[V]
 }
 
 // NewCache checks the configuration, and does not wait for the cluster.
@@ -74,7 +71,7 @@ func NewCache[V any](client *Client, config CacheConfig) (*Cache[V], error) {
 	if failure := config.check(client); failure != nil {
 		return nil, failure
 	}
-	return &Cache[V]{newCacheCore(client, config), usesJSON}, nil
+	return &Cache[V]{newCacheCore(client, config), codec[V]{config.Marshal, config.Unmarshal, !usesJSON}}, nil
 }
 
 func (config CacheConfig) check(client *Client) *Error {
@@ -100,9 +97,9 @@ func (config CacheConfig) check(client *Client) *Error {
 	return nil
 }
 
-// GetOrLoad returns the cached value, or calls load and caches its result. Each caller gets a copy of its own. A stored
-// value that cannot be decoded counts as missing. A loaded one that would not come back equal is returned uncached, with
-// a warning. An error of load is returned as it is, and only ErrNotFound is cached.
+// GetOrLoad returns the cached value, or calls load and returns its value and its error as they are. All other callers
+// get a copy of their own. A stored value that cannot be decoded counts as missing. A loaded one that would not come
+// back equal is not cached, with a warning. Of the errors, only a plain ErrNotFound is cached.
 //
 // The loader runs in the caller's goroutine. It must read what is committed now: from the primary, and not inside a
 // transaction that is already open.
@@ -112,57 +109,46 @@ func (c *Cache[V]) GetOrLoad(ctx context.Context, key string, load func(context.
 	if failure != nil {
 		return value, failure
 	}
-	err := c.getOrLoad(ctx, &lookup{
-		key: stored,
-		decode: func(data []byte) error {
-			decoded, err := c.decode(data)
-			if err == nil {
-				value = decoded
-			}
-			return err
-		},
-		load: func(ctx context.Context) ([]byte, error) {
-			loaded, err := load(ctx)
-			if err != nil {
-				return nil, err
-			}
-			data, err := c.encodeExactly(loaded)
-			if err != nil {
-				c.warnOfValue(err)
-				value = loaded
-				return nil, errUncacheable
-			}
-			return data, nil
-		},
-	})
+	l := &lookup{key: stored}
+	l.decode = func(data []byte) error {
+		decoded, err := c.codec.decode(data)
+		if err == nil {
+			value = decoded
+		}
+		return err
+	}
+	l.load = func(ctx context.Context) (data []byte, err error) {
+		value, err = load(ctx)
+		data, l.isUncacheable = c.share(stored, value, err)
+		return data, err
+	}
+	err := c.getOrLoad(ctx, l)
 	return value, err
 }
 
-func (c *Cache[V]) decode(data []byte) (decoded V, _ error) {
-	err := c.config.Unmarshal(slices.Clone(data), &decoded)
-	return decoded, err
-}
-
-// encodeExactly fails unless a hit would return what the loader has returned.
-func (c *Cache[V]) encodeExactly(value V) ([]byte, error) {
-	data, err := c.config.Marshal(&value)
-	if err != nil {
-		return nil, fmt.Errorf("it cannot be encoded: %w", err)
-	}
-	decoded, err := c.decode(data)
-	if err != nil {
-		return nil, fmt.Errorf("it cannot be decoded again: %w", err)
-	}
-	if c.usesJSON {
-		if path, isChanged := findChange(&value, &decoded); isChanged {
-			return nil, fmt.Errorf("value%s would come back changed", path)
+// share encodes what a loader has returned, unless other callers could not get the same.
+func (c *Cache[V]) share(key string, value V, loadErr error) (data []byte, isUncacheable bool) {
+	if loadErr != nil {
+		hasValue := !reflect.ValueOf(&value).Elem().IsZero()
+		if errors.Is(loadErr, ErrNotFound) && (loadErr != ErrNotFound || hasValue) && c.config.AbsentTTL > 0 {
+			c.absenceWarning.Do(func() {
+				c.log("a missing row is not cached: return ErrNotFound itself with the zero value, and wrap it after GetOrLoad",
+					key, "a hit could not return the same")
+			})
 		}
+		return nil, hasValue
 	}
-	return data, nil
+	data, err := c.codec.encode(value)
+	if err != nil {
+		c.valueWarning.Do(func() { c.log("a loaded value is not cached: "+valueRemedy, key, err) })
+		return nil, true
+	}
+	return data, false
 }
 
-// Invalidate deletes a cached value. Call it after the change of the database is committed. It goes ahead even if the
-// context has ended, and during an outage it returns ErrInvalidationPending.
+// Invalidate deletes a cached value. Call it after the change of the database is committed. It waits up to Config.Timeout,
+// which covers a leader election, and then returns ErrInvalidationPending. It goes ahead even if the context has ended,
+// but then waits only for Config.OutageTimeout.
 func (c *Cache[V]) Invalidate(ctx context.Context, key string) error {
 	stored, failure := storedKey(c.config.Prefix, key)
 	if failure != nil {
@@ -177,11 +163,12 @@ func (c *Cache[V]) InvalidateAll(ctx context.Context) error {
 }
 
 // Set writes a value that write-behind stores in the database. It needs WriteBehind. Without that, change the database
-// and call Invalidate, because two writers could reach the database and the cache in different orders.
+// and call Invalidate, because two writers could reach the database and the cache in different orders. A value
+// that would not come back equal is refused.
 func (c *Cache[V]) Set(ctx context.Context, key string, value V) error {
-	data, err := c.config.Marshal(&value)
+	data, err := c.codec.encode(value)
 	if err != nil {
-		return invalid("the value of %q cannot be encoded: %v", c.config.Prefix+key, err)
+		return invalid("the value of %s is not written, because %v: %s", c.logged(c.config.Prefix+key), err, valueRemedy)
 	}
 	if isReserved(data) {
 		data = append([]byte(escapedPrefix), data...)

@@ -3,10 +3,14 @@ package holdfast
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math/big"
 	"strings"
 )
+
+// errLacking names no field, because JSON does not tell a field from the key of a map.
+var errLacking = errors.New("the JSON lacks a field or a digit that the type requires")
 
 // unmarshalWhole is json.Unmarshal, but fails if the JSON lacks something that the value has. encoding/json would
 // leave a missing field or a null at zero, and round a number.
@@ -18,8 +22,8 @@ func unmarshalWhole(data []byte, value any) error {
 	if err != nil || bytes.Equal(written, data) {
 		return err
 	}
-	if path, isLacking := findLack(parseJSON(written), parseJSON(data)); isLacking {
-		return fmt.Errorf("the stored JSON has nothing that fits value%s", path)
+	if isLacking(parseJSON(written), parseJSON(data)) {
+		return errLacking
 	}
 	return nil
 }
@@ -32,41 +36,34 @@ func parseJSON(data []byte) (tree any) {
 	return tree
 }
 
-// findLack returns the path of a part of the reader's JSON that the stored JSON does not back. Strings are not
-// compared, because each language has its own spelling of times and decimals.
-func findLack(wanted, stored any) (path string, isLacking bool) {
+// isLacking reports whether the reader's JSON has a part that the stored JSON does not back. Strings are not compared,
+// because each language has its own spelling of times and decimals.
+func isLacking(wanted, stored any) bool {
 	switch wanted := wanted.(type) {
 	case map[string]any:
 		fields, isObject := stored.(map[string]any)
 		for name, field := range wanted {
-			found, exists := findField(fields, name)
-			if !exists {
-				return "." + name, true
-			}
-			if path, isLacking = findLack(field, found); isLacking {
-				return "." + name + path, true
+			if found, exists := findField(fields, name); !exists || isLacking(field, found) {
+				return true
 			}
 		}
-		return "", !isObject
+		return !isObject
 	case []any:
 		items, isArray := stored.([]any)
-		if !isArray || len(items) != len(wanted) {
-			return "", true
-		}
-		return findLackInItems(wanted, items)
+		return !isArray || len(items) != len(wanted) || isLackingItem(wanted, items)
 	case json.Number:
 		if number, isNumber := stored.(json.Number); isNumber {
-			return "", !isSameNumber(wanted, number)
+			return !isSameNumber(wanted, number)
 		}
 	}
-	return "", wanted != nil && stored == nil
+	return wanted != nil && stored == nil
 }
 
-// findLackInItems allows for a set, which may write its items in another order each time.
-func findLackInItems(wanted, stored []any) (path string, isLacking bool) {
+// isLackingItem allows for a set, which may write its items in another order each time.
+func isLackingItem(wanted, stored []any) bool {
 	var texts map[string]bool
 	for i, item := range wanted {
-		if path, isLacking = findLack(item, stored[i]); !isLacking {
+		if !isLacking(item, stored[i]) {
 			continue
 		}
 		if texts == nil {
@@ -76,10 +73,10 @@ func findLackInItems(wanted, stored []any) (path string, isLacking bool) {
 			}
 		}
 		if !texts[fmt.Sprintf("%#v", item)] {
-			return "[]" + path, true
+			return true
 		}
 	}
-	return "", false
+	return false
 }
 
 // findField ignores case if it must, as encoding/json does.

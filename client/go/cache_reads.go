@@ -2,7 +2,6 @@ package holdfast
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -26,7 +25,7 @@ type cacheCore struct {
 	telemetry   cacheTelemetry
 	bypassSlots chan struct{}
 
-	valueWarning sync.Once
+	valueWarning, absenceWarning sync.Once
 
 	mu       sync.Mutex
 	flights  map[string]*flight
@@ -45,12 +44,14 @@ func newCacheCore(client *Client, config CacheConfig) *cacheCore {
 
 // lookup is one call of GetOrLoad.
 type lookup struct {
-	key        string
-	decode     func([]byte) error // sets the caller's value
-	load       func(context.Context) ([]byte, error)
-	began      time.Time
-	isBypassed bool
-	awaited    int // how many loads of others it has met
+	key    string
+	decode func([]byte) error                    // sets the caller's value
+	load   func(context.Context) ([]byte, error) // does so too
+
+	began         time.Time
+	isBypassed    bool
+	isUncacheable bool // Its loader has returned something that nobody else may have.
+	awaited       int  // how many loads of others it has met
 }
 
 // flight resolves a miss for all callers of its key in this process.
@@ -59,8 +60,9 @@ type flight struct {
 	done     chan struct{}
 	isNested bool // inside another load, so it needs no slot
 
-	data []byte
-	err  error
+	data          []byte
+	err           error
+	isUncacheable bool
 	// currentAt is when the result is known to have been current. A later caller may have followed an invalidation, so it
 	// must not use the result. Zero: nobody else may use it.
 	currentAt time.Time
@@ -143,10 +145,10 @@ func (c *cacheCore) askCluster(ctx context.Context, l *lookup, ask func(context.
 	if !l.isBypassed && !c.hasWriteBehind(l.key) {
 		failure := client.outages.guard(ctx, l.key, forRead, ask)
 		if failure == nil || !client.isOutage(ctx, failure) {
-			return failure
+			return failure.concealed()
 		}
 		l.isBypassed = true
-		c.warn("reads bypass the cache", failure)
+		c.warn("reads bypass the cache", l.key, failure.concealed())
 	}
 	if !c.hasWriteBehind(l.key) {
 		return nil
@@ -154,10 +156,10 @@ func (c *cacheCore) askCluster(ctx context.Context, l *lookup, ask func(context.
 	l.isBypassed = false
 	if client.invalidations.covers(l.key) {
 		if failure := client.do(ctx, newDeleteCall(l.key, &pb.Delete{})); failure != nil {
-			return failure
+			return failure.concealed()
 		}
 	}
-	return ask(ctx)
+	return ask(ctx).concealed()
 }
 
 func (c *cacheCore) hasWriteBehind(key string) bool {
@@ -167,7 +169,7 @@ func (c *cacheCore) hasWriteBehind(key string) bool {
 // resolveMiss leads a flight or waits for one. The second flight that a caller meets began after it, and so suits it.
 func (c *cacheCore) resolveMiss(ctx context.Context, l *lookup) error {
 	if slices.Contains(enclosingLoads(ctx), c.nameOf(l.key)) {
-		return invalid("the loader of %q asks for its own key", l.key)
+		return invalid("the loader of %s asks for its own key", c.logged(l.key))
 	}
 	for {
 		f, isNew := c.join(l.key, enclosingLoads(ctx) != nil)
@@ -183,26 +185,13 @@ func (c *cacheCore) resolveMiss(ctx context.Context, l *lookup) error {
 			return interrupted(ctx.Err(), "while another caller was loading the key")
 		case <-time.After(maxLoadWait - time.Since(f.began)):
 		case <-f.done:
-			if f.err == errUncacheable {
+			if f.isUncacheable {
 				l.awaited = maxAwaitedLoads // The next value would be no better.
-			} else if f.currentAt.After(l.began) {
-				return l.finish(f)
+			} else if f.currentAt.After(l.began) && (f.err != nil || l.decode(f.data) == nil) {
+				return f.err
 			}
 		}
 	}
-}
-
-func (l *lookup) finish(f *flight) error {
-	if f.err == errUncacheable {
-		return nil
-	}
-	if f.err != nil {
-		return f.err
-	}
-	if err := l.decode(f.data); err != nil {
-		return invalid("the loaded value of %q cannot be decoded again: %v", l.key, err)
-	}
-	return nil
 }
 
 // join never lets a nested caller wait for a flight that may need the slot which this caller holds.
@@ -227,17 +216,20 @@ func (c *cacheCore) lead(ctx context.Context, l *lookup, f *flight) error {
 		close(f.done)
 	}()
 	f.data, f.currentAt, f.err = c.loadThroughNode(ctx, l)
+	f.isUncacheable = l.isUncacheable
 	// Nodes and drivers give up shortly before the deadline, which is this caller's alone.
 	deadline, hasDeadline := ctx.Deadline()
 	hasLeft := ctx.Err() != nil || hasDeadline && time.Until(deadline) < deadline.Sub(l.began)/5
-	if f.err != nil && !errors.Is(f.err, ErrNotFound) && hasLeft {
+	if f.err != nil && f.err != ErrNotFound && hasLeft {
 		f.currentAt = time.Time{}
 	}
-	return l.finish(f)
+	return f.err
 }
 
-// warn logs at most once a minute. Keys may be personal data, so it names only the prefix.
-func (c *cacheCore) warn(message string, reason any) {
+func (c *cacheCore) logged(key string) string { return loggedKey(c.config.Prefix, key) }
+
+// warn logs at most once a minute. The reason must have no key and no value.
+func (c *cacheCore) warn(message, key string, reason any) {
 	c.mu.Lock()
 	isDue := time.Since(c.warnedAt) > time.Minute
 	if isDue {
@@ -245,14 +237,10 @@ func (c *cacheCore) warn(message string, reason any) {
 	}
 	c.mu.Unlock()
 	if isDue {
-		c.client.logger().Warn("holdfast: "+message, "prefix", c.config.Prefix, "reason", reason)
+		c.log(message, key, reason)
 	}
 }
 
-// warnOfValue logs once, because the cause is in the program.
-func (c *cacheCore) warnOfValue(reason error) {
-	c.valueWarning.Do(func() {
-		c.client.logger().Warn("holdfast: a loaded value is not cached: return a type that survives JSON, with exported and"+
-			" concretely typed fields and times in UTC, or set Marshal and Unmarshal", "prefix", c.config.Prefix, "reason", reason)
-	})
+func (c *cacheCore) log(message, key string, reason any) {
+	c.client.logger().Warn("holdfast: "+message, "prefix", c.config.Prefix, "key", c.logged(key), "reason", reason)
 }

@@ -19,8 +19,10 @@ func (c *cacheCore) invalidate(ctx context.Context, what invalidation) error {
 	client := c.client
 	client.invalidations.running.Add(1)
 	defer client.invalidations.running.Add(-1)
-	ctx = context.WithoutCancel(ctx) // The database has changed, whether or not the caller still waits.
-	failure := what.send(ctx, client)
+	// The database has changed, whether or not the caller still waits.
+	ctx, cancel := outliving(ctx, client.config.OutageTimeout)
+	defer cancel()
+	failure := what.send(ctx, client).concealed()
 	if failure == nil || slices.Contains(mistakes, failure.Reason) || client.isClosed() {
 		return failure.orNil()
 	}
@@ -64,12 +66,13 @@ func (c *cacheCore) writeBehind(ctx context.Context, k *call) error {
 			return nil, a.invoke(pb.Changes_Wait_FullMethodName, request, &pb.ChangesWaitResponse{})
 		}
 		if failure := client.do(ctx, check); failure != nil {
-			return failure
+			return failure.concealed()
 		}
 	}
 	defer c.detachFlights(key)
 	_, err := client.write(ctx, k)
-	return err
+	failure, _ := err.(*Error)
+	return failure.concealed().orNil()
 }
 
 // isStored reports whether the nodes have announced a write-behind job for a key.

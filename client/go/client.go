@@ -83,6 +83,7 @@ type Client struct {
 	markers       hiddenMarkers
 	outages       outages
 	invalidations invalidations
+	claims        claims
 	stored        atomic.Pointer[pb.StoredPrefixes]
 
 	// mu guards the fields below, and the mutable state of all peers, links, streams and queued calls.
@@ -146,6 +147,7 @@ func Connect(config Config, options ...grpc.DialOption) (*Client, error) {
 	}
 	c.telemetry = newTelemetry(c)
 	c.lifetime, c.cancel = context.WithCancel(context.WithValue(context.Background(), background{}, true))
+	c.claims.closing, c.claims.beginClose = context.WithCancel(c.lifetime)
 	c.setEndpoints(endpoints)
 	c.goroutines.Go(func() { resolveEndpoints(c.lifetime, endpoints, c.setEndpoints) })
 	c.goroutines.Go(c.refreshMap)
@@ -156,11 +158,13 @@ func Connect(config Config, options ...grpc.DialOption) (*Client, error) {
 }
 
 // Close ends all calls and watches, and closes the connections. A write that it interrupts may be Unknown. It first
-// waits up to Config.Timeout for the invalidations that the cluster has not confirmed.
+// waits up to Config.Timeout for the invalidations that the cluster has not confirmed, and lets other processes
+// take over its running loads.
 func (c *Client) Close() {
 	draining, stopDraining := context.WithTimeout(c.lifetime, c.config.Timeout)
 	defer stopDraining()
 	c.invalidations.drain(draining)
+	c.claims.release(draining)
 	c.mu.Lock()
 	c.cancel()
 	c.mu.Unlock()

@@ -162,7 +162,7 @@ func (s *search) logDoubts(hasFound bool) {
 	for each, count := range s.doubts {
 		if each.kind != pb.DeviceDoubt_KIND_MISSING || !hasFound {
 			s.client.logger().Warn("holdfast: a condition has no clear answer for some devices",
-				"condition", each.about, "kind", strings.TrimPrefix(each.kind.String(), "KIND_"), "devices", count)
+				"path", conditionPath(each.about), "kind", strings.TrimPrefix(each.kind.String(), "KIND_"), "devices", count)
 		}
 	}
 }

@@ -26,17 +26,22 @@ type invalidation struct {
 
 func (what invalidation) send(ctx context.Context, c *Client) *Error {
 	if what.key != "" {
-		return c.outages.guardAfterStart(ctx, what.key, func(ctx context.Context) *Error {
-			return c.do(ctx, newDeleteCall(what.key, &pb.Delete{}))
-		})
-	}
-	// Deleting a prefix may take long, so a quick delete first finds out whether there is an outage.
-	if failure := (invalidation{key: what.prefix}).send(ctx, c); failure != nil {
-		return failure
+		return c.do(ctx, newDeleteCall(what.key, &pb.Delete{}))
 	}
 	_, _, err := c.DeletePrefix(ctx, what.prefix)
 	failure, _ := err.(*Error)
 	return failure
+}
+
+// resend fails quickly in an outage, so that a shard which is down does not hold up the retries for the others.
+func (what invalidation) resend(c *Client) *Error {
+	// Deleting a prefix may take long, so a quick delete first finds out whether there is an outage.
+	quick := invalidation{key: cmp.Or(what.key, what.prefix)}
+	failure := c.outages.guard(c.lifetime, quick.key, forWrite, func(ctx context.Context) *Error { return quick.send(ctx, c) })
+	if failure != nil || what.key != "" {
+		return failure
+	}
+	return what.send(c.lifetime, c)
 }
 
 // invalidations retries those that have failed, for all caches of a client. Until then, their keys are bypassed.
@@ -109,7 +114,7 @@ func (q *retryQueue) add(c *Client, what invalidation) {
 func (q *retryQueue) retry(c *Client) {
 	for batch, number := q.nextBatch(); batch != nil && !c.isClosed(); batch, number = q.nextBatch() {
 		err := cmp.Or(inParallel(len(batch), func(i int) error {
-			failure := batch[i].send(c.lifetime, c)
+			failure := batch[i].resend(c)
 			if failure == nil {
 				q.settle(batch[i], number)
 			}
@@ -118,7 +123,7 @@ func (q *retryQueue) retry(c *Client) {
 		if failure, hasFailed := err.(*Error); hasFailed && failure.isTransient() {
 			sleep(c.lifetime, pauseInOutage)
 		} else if hasFailed {
-			c.logger().Warn("holdfast: a pending invalidation was refused, and will be retried", "error", failure)
+			c.logger().Warn("holdfast: a pending invalidation was refused, and will be retried", "error", failure.concealed())
 			sleep(c.lifetime, pauseAfterRefusal)
 		}
 	}

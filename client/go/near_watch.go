@@ -55,7 +55,7 @@ func (w *nearWatch) run() {
 			failures = 0
 		}
 		if failures == 0 && !c.isClosed() {
-			c.logger().Warn("holdfast: the near cache is not used until its watch starts again", "prefix", w.prefix, "error", failure)
+			c.logger().Warn("holdfast: the near cache is not used until its watch starts again", "prefix", w.prefix, "error", failure.concealed())
 		}
 		if !sleep(c.lifetime, backoff(failures, minWatchPause, maxWatchPause)) {
 			return

@@ -33,7 +33,6 @@ type outages struct {
 	silentAt       uint64 // successes when the shard that went down last fell silent
 	isTicking      bool
 	throttledUntil time.Time
-	startEndsAt    time.Time // see guardAfterStart
 }
 
 type breaker struct {
@@ -95,29 +94,6 @@ func (o *outages) guard(ctx context.Context, key string, need purpose, run func(
 		o.successes++
 	} else if guarded.Err() != nil && ctx.Err() == nil {
 		return outageError().withOutcome(failure.Outcome)
-	}
-	return failure
-}
-
-// guardAfterStart is guard for an invalidation. Connecting can take longer than Config.OutageTimeout, and a short
-// program may end right after the call. So until the first answer, invalidations share one Config.Timeout.
-func (o *outages) guardAfterStart(ctx context.Context, key string, run func(context.Context) *Error) *Error {
-	o.mu.Lock()
-	if o.startEndsAt.IsZero() {
-		o.startEndsAt = time.Now().Add(o.client.config.Timeout)
-	}
-	isStarting, endsAt := o.successes == 0 && time.Now().Before(o.startEndsAt), o.startEndsAt
-	o.mu.Unlock()
-	if !isStarting {
-		return o.guard(ctx, key, forWrite, run)
-	}
-	ctx, cancel := context.WithDeadline(ctx, endsAt)
-	defer cancel()
-	failure := run(ctx)
-	if failure == nil {
-		o.mu.Lock()
-		defer o.mu.Unlock()
-		o.successes++
 	}
 	return failure
 }

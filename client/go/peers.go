@@ -202,7 +202,7 @@ func (c *Client) admit(p *peer, s *stream) *Error {
 // noteConnectFailure takes the lock.
 func (c *Client) noteConnectFailure(p *peer, failure *Error) {
 	mismatch := c.dialer.tlsMismatch(c.lifetime, p.endpoint, failure)
-	c.logger().Debug("holdfast: cannot connect", "address", p.name, "error", failure)
+	c.logger().Debug("holdfast: cannot connect", "address", p.name, "error", failure.concealed())
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	isSilent := failure.Reason == pb.Reason_REASON_DEADLINE

@@ -148,7 +148,7 @@ func (t *telemetry) observe(ctx context.Context, k *call, run func(context.Conte
 
 // markFailed returns the attribute error.type if err is a failure. Messages are left out, because they may name keys.
 func markFailed(span trace.Span, err error) []attribute.KeyValue {
-	if err == nil || errors.Is(err, ErrNotFound) || err == errUncacheable {
+	if err == nil || errors.Is(err, ErrNotFound) {
 		return nil
 	}
 	kind := fmt.Sprintf("%T", err)
