@@ -134,7 +134,7 @@ def test_an_undecodable_value_is_replaced_but_a_format_of_python_is_left_alone(c
 def test_an_outage_bypasses_the_cache_and_invalidations_follow(
     cache, connect, cluster, database, stored, key
 ):
-    client = cache(connect(outage_timeout_ms=300), max_bypass_loads=2)
+    client = cache(connect(timeout_ms=2000, outage_timeout_ms=300), max_bypass_loads=2)
     database.rows = dict.fromkeys("123456", 1)
     eventually(lambda: read(client) and b"version" in (stored.get(f"{key}1").value or b""), "a cached row")
     database.rows["1"] = 2
