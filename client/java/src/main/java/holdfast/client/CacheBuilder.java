@@ -16,6 +16,8 @@ public final class CacheBuilder {
     private long maxStalenessMs;
     private boolean hasWriteBehind;
     private int maxBypassLoads = 32;
+    private boolean confirmsInvalidations = true;
+    private boolean awaitsElections;
 
     CacheBuilder(Caller caller, String prefix, Duration ttl) {
         require(!prefix.isEmpty(), "the prefix is empty: give the cache one of its own, such as \"user/\"");
@@ -63,10 +65,37 @@ public final class CacheBuilder {
         return this;
     }
 
+    /**
+     * By default, an invalidation waits for the client's timeout, which covers a leader election, before it is reported
+     * as pending. With false, it waits only for the outage timeout.
+     */
+    public CacheBuilder confirmInvalidations(boolean confirms) {
+        confirmsInvalidations = confirms;
+        return this;
+    }
+
+    /**
+     * Makes the first calls of an outage wait for the client's timeout, which covers a leader election, before the cache
+     * is bypassed. This is for values that no loader can restore: see {@link LoadingCache#prepareOverwrite}.
+     */
+    public CacheBuilder awaitElections() {
+        awaitsElections = true;
+        return this;
+    }
+
     /** Does not wait for the cluster. With a {@link JsonCodec}, the other languages can read the values too. */
     public <V> LoadingCache<V> build(Codec<V> codec) {
         var settings = new CacheSettings(
-                prefix, ttl, jitter, absentTtlMs, read, maxStalenessMs, hasWriteBehind, maxBypassLoads);
+                prefix,
+                ttl,
+                jitter,
+                absentTtlMs,
+                read,
+                maxStalenessMs,
+                hasWriteBehind,
+                maxBypassLoads,
+                confirmsInvalidations,
+                awaitsElections);
         var telemetry = new CacheTelemetry(caller.pipeline().telemetry, prefix.toStringUtf8());
         var store = new CacheStore(caller, settings, telemetry);
         return new LoadingCache<>(store, new Loads(store), codec);

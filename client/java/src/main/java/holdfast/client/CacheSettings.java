@@ -16,4 +16,6 @@ record CacheSettings(
         Options.Read read,
         long maxStalenessMs,
         boolean hasWriteBehind,
-        int maxBypassLoads) {}
+        int maxBypassLoads,
+        boolean confirmsInvalidations,
+        boolean awaitsElections) {}

@@ -40,6 +40,8 @@ final class CacheStore {
     final CacheTelemetry telemetry;
 
     private final Pipeline pipeline;
+    /** Whether the latest call has met an outage. */
+    private volatile boolean isInOutage;
 
     CacheStore(Caller caller, CacheSettings settings, CacheTelemetry telemetry) {
         this.caller = caller;
@@ -50,6 +52,18 @@ final class CacheStore {
 
     boolean hasWriteBehind(ByteString key) {
         return settings.hasWriteBehind() || pipeline.writeBehind.covers(key);
+    }
+
+    void refuseWriteBehind(ByteString key) {
+        if (!hasWriteBehind(key)) return;
+        throw new IllegalStateException("write-behind would never store this value of " + logged(key)
+                + " in the database: use set or remove of a LoadingCache with writeBehind()");
+    }
+
+    /** Until when an invalidation that begins now waits for its retries. */
+    long deadlineOfInvalidation() {
+        if (!settings.confirmsInvalidations()) return Clock.nowMs();
+        return Clock.nowMs() + (caller.timeoutMs() == 0 ? pipeline.usualTimeoutMs() : caller.timeoutMs());
     }
 
     String logged(ByteString key) {
@@ -89,7 +103,7 @@ final class CacheStore {
             boolean isDecided = false;
             while (!isDecided) {
                 read.currentAtNanos = System.nanoTime();
-                var load = new LoadCalls.Load(read.key, request);
+                var load = new LoadCalls.Load(read.key, request, ticket -> giveUp(read.key, ticket));
                 isDecided = ask(read, load) ? decide(read, load.result, request) : !hasWriteBehind(read.key);
             }
         } catch (HoldfastException error) {
@@ -135,8 +149,9 @@ final class CacheStore {
         if (ttlMs == 0 || bytes.size() > Operations.VALUE_BYTES_MAX) return false;
         var request =
                 LoadRequest.newBuilder().setWaitMs(0).setWithoutClaim(true).setTicketMs(ttlMs);
-        var load = new LoadCalls.Load(key, request);
+        var load = new LoadCalls.Load(key, request, ticket -> {});
         if (attempt(load) != null) return false;
+        refuseWriteBehind(key); // A new client has only now heard of the jobs.
         var found = load.result;
         if (!found.getTicket().isEmpty()) {
             var fill = FillRequest.newBuilder().setTtlMs(ttlMs).setJitter(0);
@@ -153,8 +168,19 @@ final class CacheStore {
 
     /** Returns the failure, or null. */
     private Types.Error attempt(Call<?> call) {
-        call.usesBreaker = true;
-        return caller.detach(call).join();
+        call.usesBreaker = usesBreaker();
+        var failure = caller.detach(call).join();
+        noteOutage(failure != null && Failures.isOutage(failure));
+        return failure;
+    }
+
+    /** Without the breaker, a call waits for the whole timeout. */
+    private boolean usesBreaker() {
+        return !settings.awaitsElections() || isInOutage;
+    }
+
+    private void noteOutage(boolean isDown) {
+        if (isInOutage != isDown) isInOutage = isDown; // Hits of many threads should only read the field.
     }
 
     void giveUp(ByteString key, String ticket) {
@@ -162,7 +188,7 @@ final class CacheStore {
     }
 
     private boolean send(LoadCalls.Fill fill) {
-        fill.usesBreaker = true;
+        fill.usesBreaker = usesBreaker();
         var isStored = caller.detach(fill).thenApply(failure -> {
             if (failure != null && !Failures.mayPass(failure))
                 telemetry.warn("a value is not cached: " + failure.getMessage());
@@ -189,13 +215,15 @@ final class CacheStore {
     }
 
     private boolean callUnlessDown(Call<?> call) {
-        call.usesBreaker = true;
+        call.usesBreaker = usesBreaker();
         try {
             caller.callCluster(call);
+            noteOutage(false);
             return true;
         } catch (HoldfastException error) {
             if (!Failures.isOutage(error.details()) || Pipeline.cancellation() != null || pipeline.isClosed())
                 throw error;
+            noteOutage(true);
             telemetry.warn("reads bypass the cache: " + error.details().getMessage());
             return false;
         }

@@ -2,6 +2,9 @@ package holdfast.client;
 
 import java.util.Collection;
 import java.util.Comparator;
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.Hashtable;
 import java.util.IdentityHashMap;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
@@ -14,6 +17,7 @@ import java.util.Queue;
 import java.util.Set;
 import java.util.SortedMap;
 import java.util.SortedSet;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.PriorityBlockingQueue;
 
 /** What a collection or a map is, apart from its items. */
@@ -37,6 +41,14 @@ final class CollectionKinds {
             LinkedHashSet.class,
             IdentityHashMap.class,
             Properties.class);
+
+    private static final List<Class<?>> UNORDERED = List.of(
+            HashMap.class,
+            HashSet.class,
+            Hashtable.class,
+            IdentityHashMap.class,
+            ConcurrentHashMap.class,
+            ConcurrentHashMap.KeySetView.class);
 
     private CollectionKinds() {}
 
@@ -67,6 +79,13 @@ final class CollectionKinds {
         return KINDS.stream().allMatch(kind -> !kind.isInstance(value) || kind.isInstance(copy));
     }
 
+    /** Whether a set or a map may promise an order. A view hides whether it does. */
+    static boolean mayHaveOrder(Object value) {
+        if (value instanceof LinkedHashMap || value instanceof LinkedHashSet) return true;
+        boolean isOfFactory = value.getClass().getName().startsWith("java.util.ImmutableCollections");
+        return !isOfFactory && UNORDERED.stream().noneMatch(kind -> kind.isInstance(value));
+    }
+
     static Comparator<?> comparatorOf(Object value) {
         if (value instanceof SortedMap<?, ?> map) return map.comparator();
         if (value instanceof PriorityQueue<?> queue) return queue.comparator();
@@ -80,7 +99,7 @@ final class CollectionKinds {
                 && !with.stringPropertyNames().equals(other.stringPropertyNames())) {
             return false; // These names include the defaults.
         }
-        return copy.keySet().equals(map.keySet()) && treatCaseAlike(map.keySet(), copy.keySet());
+        return copy.keySet().equals(map.keySet());
     }
 
     /** An unmodifiable view hides its comparator, so this tries a key in another case. */

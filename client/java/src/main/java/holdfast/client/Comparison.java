@@ -1,7 +1,7 @@
 package holdfast.client;
 
 import java.lang.reflect.Field;
-import java.lang.reflect.Modifier;
+import java.lang.reflect.Method;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.HashMap;
@@ -18,35 +18,6 @@ import java.util.UUID;
 final class Comparison {
     /** Far more than a value of 1 MiB needs, unless its sets have many items that look alike. */
     private static final int STEPS_MAX = 5_000_000;
-
-    /** The fields that are neither static nor transient. Those of the JDK's collections only hold the items. */
-    private static final ClassValue<Shape> SHAPES = new ClassValue<>() {
-        @Override
-        protected Shape computeValue(Class<?> type) {
-            return Shape.of(type);
-        }
-    };
-
-    /** @param needsEquals whether it may keep its contents in transient fields, as Guava's classes do */
-    private record Shape(List<Field> fields, boolean needsEquals) {
-        static Shape of(Class<?> whole) {
-            boolean isCollection = Collection.class.isAssignableFrom(whole) || Map.class.isAssignableFrom(whole);
-            var fields = new ArrayList<Field>();
-            boolean hasTransient = false;
-            boolean hasEquals = false;
-            for (Class<?> type = whole; type != null && type != Object.class; type = type.getSuperclass()) {
-                if (isCollection && isOfJdk(type)) break;
-                for (var method : type.getDeclaredMethods()) hasEquals |= "equals".equals(method.getName());
-                for (var field : type.getDeclaredFields()) {
-                    if (Modifier.isStatic(field.getModifiers())) continue;
-                    if (Modifier.isTransient(field.getModifiers())) hasTransient = true;
-                    else if (field.trySetAccessible()) fields.add(field);
-                    else return new Shape(fields, true); // Its module is closed.
-                }
-            }
-            return new Shape(fields, hasTransient && hasEquals);
-        }
-    }
 
     /** The pairs that are being compared, at which a cycle ends. */
     private final Map<Object, Object> enclosing = new IdentityHashMap<>();
@@ -87,9 +58,12 @@ final class Comparison {
         if (CollectionKinds.isCollection(value)) return inItems(value, copy).or(() -> inFields(value, copy));
         if (value instanceof Optional<?> optional)
             return difference(optional.orElse(null), ((Optional<?>) copy).orElse(null));
+        if (value instanceof Map.Entry<?, ?> entry && Shape.isOfJdk(value.getClass()))
+            return inEntry(entry, (Map.Entry<?, ?>) copy);
         if (value instanceof Object[] items) return inArray(items, (Object[]) copy);
         // The JDK's classes have sound equals methods, and fields that only hold what they have computed.
-        if (value.getClass().isArray() || isOfJdk(value.getClass())) return hereUnless(Objects.deepEquals(value, copy));
+        if (value.getClass().isArray() || Shape.isOfJdk(value.getClass()))
+            return hereUnless(Objects.deepEquals(value, copy));
         return inFields(value, copy);
     }
 
@@ -97,7 +71,7 @@ final class Comparison {
         var ofOrder = difference(CollectionKinds.comparatorOf(value), CollectionKinds.comparatorOf(copy));
         if (ofOrder.isPresent()) return Optional.of(".comparator()");
         if (value instanceof Map<?, ?> map) return inMap(map, (Map<?, ?>) copy);
-        if (value instanceof Set<?> set) return inSet(set, (Set<?>) copy);
+        if (value instanceof Set<?> set) return inSet(set, (Set<?>) copy, CollectionKinds.mayHaveOrder(set));
         if (!(copy instanceof Collection<?> items)) return Optional.of(".getClass()");
         return inArray(((Collection<?>) value).toArray(), items.toArray());
     }
@@ -105,6 +79,8 @@ final class Comparison {
     /** The path leaves out the key, which may be personal data. */
     private Optional<String> inMap(Map<?, ?> map, Map<?, ?> copy) {
         if (!CollectionKinds.haveTheSameKeys(map, copy)) return Optional.of(".keySet()");
+        var ofKeys = inSet(map.keySet(), copy.keySet(), CollectionKinds.mayHaveOrder(map));
+        if (ofKeys.isPresent()) return Optional.of(".keySet()" + ofKeys.get());
         for (var entry : map.entrySet()) {
             var path = difference(entry.getValue(), copy.get(entry.getKey()));
             if (path.isPresent()) return Optional.of("[*]" + path.get());
@@ -112,7 +88,16 @@ final class Comparison {
         return Optional.empty();
     }
 
-    private Optional<String> inSet(Set<?> set, Set<?> copy) {
+    private Optional<String> inEntry(Map.Entry<?, ?> entry, Map.Entry<?, ?> copy) {
+        return difference(entry.getKey(), copy.getKey()).or(() -> difference(entry.getValue(), copy.getValue()));
+    }
+
+    private Optional<String> inSet(Set<?> set, Set<?> copy, boolean hasOrder) {
+        var path = hasOrder ? inArray(set.toArray(), copy.toArray()) : inAnyOrder(set, copy);
+        return path.or(() -> hereUnless(CollectionKinds.treatCaseAlike(set, copy)));
+    }
+
+    private Optional<String> inAnyOrder(Set<?> set, Set<?> copy) {
         if (set.size() != copy.size()) return Optional.of(".size()");
         var unmatched = new HashMap<Integer, List<Object>>();
         for (var item : copy) {
@@ -121,7 +106,7 @@ final class Comparison {
         for (var item : set) {
             if (!removeMatch(item, unmatched.getOrDefault(hashOf(item), List.of()))) return Optional.of("[*]");
         }
-        return hereUnless(CollectionKinds.treatCaseAlike(set, copy));
+        return Optional.empty();
     }
 
     private boolean removeMatch(Object item, List<Object> candidates) {
@@ -144,19 +129,23 @@ final class Comparison {
     }
 
     private Optional<String> inFields(Object value, Object copy) {
-        var shape = SHAPES.get(value.getClass());
-        for (var field : shape.fields) {
+        var shape = Shape.of(value.getClass());
+        for (var field : shape.fields()) {
             var path = difference(read(field, value), read(field, copy));
             if (path.isPresent()) return Optional.of("." + field.getName() + path.get());
         }
-        return hereUnless(!shape.needsEquals || value.equals(copy));
+        for (var getter : shape.getters()) {
+            var path = difference(call(getter, value), call(getter, copy));
+            if (path.isPresent()) return Optional.of("." + getter.getName() + "()" + path.get());
+        }
+        return hereUnless(!shape.needsEquals() || value.equals(copy));
     }
 
     /** A hash that an item shares with its copy. Its own hashCode may be that of its identity. */
     private static int hashOf(Object item) {
-        if (item == null || isOfJdk(item.getClass()) || item instanceof Enum) return hashOfScalar(item);
+        if (item == null || Shape.isOfJdk(item.getClass()) || item instanceof Enum) return hashOfScalar(item);
         int hash = 0;
-        for (var field : SHAPES.get(item.getClass()).fields) hash = 31 * hash + hashOfScalar(read(field, item));
+        for (var field : Shape.of(item.getClass()).fields()) hash = 31 * hash + hashOfScalar(read(field, item));
         return hash;
     }
 
@@ -174,8 +163,13 @@ final class Comparison {
         }
     }
 
-    private static boolean isOfJdk(Class<?> type) {
-        return type.getName().startsWith("java.");
+    /** Returns the class of the failure if the getter throws, as it may for a copy that lacks the field. */
+    private static Object call(Method getter, Object owner) {
+        try {
+            return getter.invoke(owner);
+        } catch (ReflectiveOperationException failure) {
+            return failure.getClass();
+        }
     }
 
     private static Optional<String> hereUnless(boolean isSame) {

@@ -8,6 +8,7 @@ import holdfast.v1.Types.Reason;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.BooleanSupplier;
 import java.util.function.Supplier;
 
 /** Sends the invalidations of all caches of a client, and retries those that fail. All threads may use it. */
@@ -50,6 +51,16 @@ final class Invalidations {
         return attempt(() -> deleteAll(caller, prefix), () -> prefixes.add(prefix));
     }
 
+    /**
+     * Waits for the retries of a pending invalidation, and returns whether they have succeeded.
+     *
+     * @param name the key or the prefix
+     */
+    boolean awaitRetries(ByteString name, long deadline) {
+        awaitWhile(() -> covers(name), deadline);
+        return !covers(name);
+    }
+
     /** Whether the key must be bypassed, because its invalidation is pending. */
     boolean covers(ByteString key) {
         if (count() == 0) return false;
@@ -62,9 +73,14 @@ final class Invalidations {
 
     /** Waits until all are confirmed, but at most for the client's timeout. */
     void drain() {
-        long deadline = Clock.nowMs() + pipeline.timeoutMs();
-        boolean wasInterrupted = Thread.interrupted();
-        while (firstAttempts.get() + count() > 0 && Clock.nowMs() < deadline && !pipeline.isClosed()) {
+        awaitWhile(() -> firstAttempts.get() + count() > 0, Clock.nowMs() + pipeline.timeoutMs());
+    }
+
+    /** An interrupt does not end the wait. */
+    private void awaitWhile(BooleanSupplier isPending, long deadline) {
+        boolean wasInterrupted = false;
+        while (isPending.getAsBoolean() && Clock.nowMs() < deadline && !pipeline.isClosed()) {
+            wasInterrupted |= Thread.interrupted();
             Threads.pause(DRAIN_PAUSE_MS);
         }
         if (wasInterrupted) Thread.currentThread().interrupt();

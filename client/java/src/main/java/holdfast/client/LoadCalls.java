@@ -9,6 +9,7 @@ import holdfast.v1.CacheOuterClass.LoadResponse;
 import holdfast.v1.ChangesGrpc;
 import holdfast.v1.ChangesOuterClass.ChangesWaitRequest;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.Consumer;
 
 /** The unary calls of a {@link LoadingCache}. A Load that waited in a key's queue would block the Fill that it awaits. */
 final class LoadCalls {
@@ -16,9 +17,12 @@ final class LoadCalls {
 
     static final class Load extends UnaryCall<LoadResponse> {
         private final LoadRequest.Builder request;
+        private final Consumer<String> giveUp;
 
-        Load(ByteString key, LoadRequest.Builder request) {
+        /** @param giveUp takes the ticket of a claim that arrives after its caller has left, and may block */
+        Load(ByteString key, LoadRequest.Builder request, Consumer<String> giveUp) {
             super(key);
+            this.giveUp = giveUp;
             this.request = request.clone();
             skipsOrder = true;
         }
@@ -36,11 +40,19 @@ final class LoadCalls {
         @Override
         void send(UnaryAttempt attempt) {
             request.getKeyBuilder().setNamespace(attempt.namespace()).setKey(key);
-            attempt.start(CacheGrpc.getLoadMethod(), request.build(), response -> {
+            Consumer<LoadResponse> take = response -> {
                 attempt.learn(response.getHeader());
                 result = response;
                 attempt.succeed();
-            });
+            };
+            attempt.start(CacheGrpc.getLoadMethod(), request.build(), take, this::takeLate);
+        }
+
+        /** Others would wait for the claim until it expires. */
+        private void takeLate(LoadResponse response) {
+            boolean isClaim = !request.getWithoutClaim() && response.getState() == LoadResponse.State.STATE_LOAD;
+            if (isClaim && !response.getTicket().isEmpty())
+                Threads.BACKGROUND.execute(() -> giveUp.accept(response.getTicket()));
         }
     }
 

@@ -94,10 +94,13 @@ public final class LoadingCache<V> {
     /**
      * Encodes a value now, and returns a step that stores it without a ticket, or else invalidates the key. The step
      * returns false in that case. This is for values that no database has: of two writers, the one with the
-     * older row could come last. Write-behind ignores the value.
+     * older row could come last.
+     *
+     * @throws IllegalStateException under a prefix with write-behind, which would ignore the value
      */
     public BooleanSupplier prepareOverwrite(String key, Optional<V> value) {
         var whole = wholeKey(key);
+        store.refuseWriteBehind(whole);
         OpenTickets.close(whole);
         BooleanSupplier write;
         try {
@@ -107,14 +110,15 @@ public final class LoadingCache<V> {
             store.telemetry.warnOfValue(ofCodec);
             write = () -> false;
         }
-        return orInvalidate(key, write);
+        return orInvalidate(whole, write);
     }
 
-    private BooleanSupplier orInvalidate(String key, BooleanSupplier write) {
+    private BooleanSupplier orInvalidate(ByteString whole, BooleanSupplier write) {
         return () -> {
+            long deadline = store.deadlineOfInvalidation();
             boolean isStored = write.getAsBoolean();
-            if (isStored) loads.detach(wholeKey(key));
-            else invalidate(key);
+            if (isStored) loads.detach(whole);
+            else invalidate(whole, deadline);
             return isStored;
         };
     }
@@ -122,13 +126,17 @@ public final class LoadingCache<V> {
     /**
      * Deletes a cached value. Call it after the change of the database is committed. An interrupt does not stop it.
      *
-     * @return false if the invalidation is pending, as during an outage. The client then retries it, and bypasses the key
-     *     until it has succeeded. Meanwhile, other processes may still read the old value.
+     * @return false if the invalidation is still pending after the client's timeout, as during an outage. The client then
+     *     retries it, and bypasses the key until it has succeeded. Meanwhile, other processes may still read the old value.
      */
     public boolean invalidate(String key) {
-        var whole = wholeKey(key);
+        return invalidate(wholeKey(key), store.deadlineOfInvalidation());
+    }
+
+    private boolean invalidate(ByteString whole, long deadline) {
         try {
-            return pipeline.invalidations.invalidate(store.caller, store.settings.prefix(), whole);
+            return pipeline.invalidations.invalidate(store.caller, store.settings.prefix(), whole)
+                    || pipeline.invalidations.awaitRetries(whole, deadline);
         } finally {
             loads.detach(whole);
         }
@@ -136,8 +144,10 @@ public final class LoadingCache<V> {
 
     /** Like {@link #invalidate}, for all keys of the cache. */
     public boolean invalidateAll() {
+        long deadline = store.deadlineOfInvalidation();
         try {
-            return pipeline.invalidations.invalidateAll(store.caller, store.settings.prefix());
+            return pipeline.invalidations.invalidateAll(store.caller, store.settings.prefix())
+                    || pipeline.invalidations.awaitRetries(store.settings.prefix(), deadline);
         } finally {
             loads.detachAll();
         }

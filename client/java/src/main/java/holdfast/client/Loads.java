@@ -9,6 +9,7 @@ import holdfast.v1.Types.Reason;
 import io.grpc.Context;
 import java.util.HashSet;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
@@ -17,11 +18,14 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.stream.Stream;
 
 /** Runs the loaders of one {@link LoadingCache}, and shares each load among the callers for whom it is new enough. */
 final class Loads {
     /** A waiting thread looks so often whether its gRPC context has ended. */
     private static final long CHECK_MS = 100;
+    /** Causes may form a cycle. */
+    private static final int CAUSES_MAX = 20;
     /** The keys whose loaders this thread is running, each with its namespace. */
     private static final ThreadLocal<Set<Map.Entry<String, ByteString>>> ENCLOSING =
             ThreadLocal.withInitial(HashSet::new);
@@ -125,7 +129,8 @@ final class Loads {
             }
             shared = new Shared(read.bytes, null, read.currentAtNanos);
         } catch (RuntimeException failure) {
-            if (!hasLeft(read)) shared = new Shared(Optional.empty(), failure, read.currentAtNanos);
+            if (!hasLeft(read) && !isOfInterrupt(failure))
+                shared = new Shared(Optional.empty(), failure, read.currentAtNanos);
             throw failure;
         } finally {
             flights.remove(read.key, flight);
@@ -138,6 +143,13 @@ final class Loads {
         var deadline = Context.current().getDeadline();
         boolean isNearDeadline = deadline != null && deadline.timeRemaining(MILLISECONDS) < read.waitedMs() / 4;
         return isNearDeadline || Pipeline.cancellation() != null;
+    }
+
+    /** Many loaders wrap an InterruptedException without restoring the thread's flag. */
+    private static boolean isOfInterrupt(Throwable failure) {
+        return Stream.iterate(failure, Objects::nonNull, Throwable::getCause)
+                .limit(CAUSES_MAX)
+                .anyMatch(InterruptedException.class::isInstance);
     }
 
     private void loadAndFill(CacheRead<?> read, Runnable loader) {

@@ -48,10 +48,16 @@ final class UnaryAttempt {
 
     /** @param onResponse must end the attempt, by {@link #succeed} or {@link #proceed} */
     <Q, R> void start(MethodDescriptor<Q, R> method, Q request, Consumer<R> onResponse) {
+        start(method, request, onResponse, late -> {});
+    }
+
+    /** @param onLateResponse takes the response instead if the call has ended meanwhile */
+    <Q, R> void start(MethodDescriptor<Q, R> method, Q request, Consumer<R> onResponse, Consumer<R> onLateResponse) {
         pipeline.sender.unaryCallStarted();
         Consumer<R> responded = response -> {
             pipeline.sender.unaryCallEnded();
-            if (!call.isEnded) onResponse.accept(response);
+            if (call.isEnded) onLateResponse.accept(response);
+            else onResponse.accept(response);
         };
         connection.call(method, request, call.traceHeaders(), timeoutMs, responded, this::fail);
     }

@@ -37,6 +37,8 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.function.Function;
 import java.util.function.Predicate;
 import java.util.logging.Logger;
@@ -86,6 +88,11 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
 
     /** If it is set, it answers every Load. */
     volatile LoadResponse loadResponse;
+
+    /** Runs when a Load has claimed its key, before the answer. */
+    volatile Runnable beforeLoadAnswer = () -> {};
+
+    final BlockingQueue<FillRequest> fills = new LinkedBlockingQueue<>();
 
     /** True: the map lacks its address, as if the endpoint were a load balancer. */
     volatile boolean isBalanced;
@@ -228,12 +235,14 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
         } else {
             response.setState(LoadResponse.State.STATE_VALUE).setValue(found.getValue());
         }
+        beforeLoadAnswer.run();
         responses.onNext(loadResponse == null ? response.build() : loadResponse);
         responses.onCompleted();
     }
 
     @Override
     public synchronized void fill(FillRequest request, StreamObserver<FillResponse> responses) {
+        fills.add(request);
         var key = request.getKey().getKey();
         boolean isValid = stored.containsKey(key)
                 && request.getTicket().equals("" + stored.get(key).getRevision());

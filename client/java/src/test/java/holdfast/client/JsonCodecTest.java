@@ -5,18 +5,24 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.fasterxml.jackson.annotation.JsonCreator;
 import com.fasterxml.jackson.annotation.JsonIgnore;
+import com.fasterxml.jackson.annotation.JsonValue;
 import com.google.common.collect.ArrayListMultimap;
 import com.google.protobuf.ByteString;
 import java.io.Serializable;
 import java.math.BigDecimal;
 import java.sql.Timestamp;
 import java.time.ZonedDateTime;
+import java.util.AbstractMap;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.Collections;
+import java.util.HashMap;
 import java.util.HashSet;
+import java.util.LinkedHashMap;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
 import java.util.PriorityQueue;
 import java.util.Queue;
@@ -24,6 +30,8 @@ import java.util.Set;
 import java.util.TreeMap;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
+import tools.jackson.databind.SerializationFeature;
+import tools.jackson.databind.json.JsonMapper;
 
 class JsonCodecTest {
     static class Row {
@@ -53,6 +61,109 @@ class JsonCodecTest {
     }
 
     record Account(String name, @JsonIgnore String hash) {}
+
+    static class Secret {
+        private final transient String text;
+
+        @JsonCreator
+        Secret(String text) {
+            this.text = text;
+        }
+
+        public String getText() {
+            return text;
+        }
+
+        @JsonValue
+        @Override
+        public String toString() {
+            return "***";
+        }
+    }
+
+    static class Memo {
+        public String name = "ada";
+        private transient String upper;
+
+        @JsonIgnore
+        public String getUpper() {
+            if (upper == null) upper = name.toUpperCase(Locale.ROOT);
+            return upper;
+        }
+    }
+
+    /** Its JSON and its equals both ignore the case. */
+    record Tag(String name) {
+        @JsonCreator
+        static Tag of(String name) {
+            return new Tag(name);
+        }
+
+        @JsonValue
+        String lower() {
+            return name.toLowerCase(Locale.ROOT);
+        }
+
+        @Override
+        public boolean equals(Object other) {
+            return other instanceof Tag tag && lower().equals(tag.lower());
+        }
+
+        @Override
+        public int hashCode() {
+            return lower().hashCode();
+        }
+    }
+
+    record Tagged(Map<Tag, Integer> counts, AbstractMap.SimpleEntry<String, Tag> first) {}
+
+    record Numbers(Map<Integer, Short> byId, Byte small, Character letter, Float share, BigDecimal price) {}
+
+    private static <T> T copyOf(Class<T> type, T value) {
+        var codec = JsonCodec.of(type);
+        return CheckingDecoder.decodeCached(codec, codec.encode().apply(value));
+    }
+
+    @Test
+    void aTransientFieldCountsIfItsCallerCanSeeItsLoss() {
+        assertRefused(Secret.class, new Secret("hunter2"), "value.getText()");
+        var memo = new Memo();
+        assertEquals(memo.getUpper(), copyOf(Memo.class, memo).getUpper());
+    }
+
+    @Test
+    void keysAndEntriesAreNotJudgedByTheirEquals() {
+        var plain = new Tagged(Map.of(new Tag("a"), 1), null);
+        assertEquals(plain, copyOf(Tagged.class, plain));
+        assertRefused(Tagged.class, new Tagged(Map.of(new Tag("A"), 1), null), "value.counts.keySet()");
+        var entry = new AbstractMap.SimpleEntry<>("a", new Tag("A"));
+        assertTrue(new Comparison()
+                .difference(entry, new AbstractMap.SimpleEntry<>("a", new Tag("a")))
+                .isPresent());
+    }
+
+    @Test
+    void aMapperThatLosesAnOrderIsNoticed() {
+        var sorting = JsonMapper.builder()
+                .enable(SerializationFeature.ORDER_MAP_ENTRIES_BY_KEYS)
+                .build();
+        var ranks = new LinkedHashMap<String, Integer>();
+        List.of("z", "a").forEach(name -> ranks.put(name, ranks.size()));
+        var ofMap = JsonCodec.ofType(Map.class, sorting).encode();
+        var ofSet = JsonCodec.ofType(Set.class, sorting).encode();
+        assertThrows(UncacheableValueException.class, () -> ofMap.apply(ranks));
+        assertThrows(UncacheableValueException.class, () -> ofSet.apply(Collections.unmodifiableSet(ranks.keySet())));
+        ofMap.apply(new HashMap<>(ranks));
+        assertEquals("{z=0, a=1}", copyOf(Map.class, ranks).toString());
+    }
+
+    @Test
+    void numbersKeepTheirTypesAndScalesOrAreRefused() {
+        var numbers = new Numbers(Map.of(3, (short) 1), (byte) 2, 'c', 0.1f, new BigDecimal("1.50"));
+        assertEquals(numbers, copyOf(Numbers.class, numbers));
+        assertRefused(Map.class, Map.of(3, "a"), "value.keySet()");
+        assertRefused(List.class, List.of((byte) 2), "value[0].getClass()");
+    }
 
     private static <T> void assertRefused(Class<T> type, T value, String path) {
         var encode = JsonCodec.of(type).encode();

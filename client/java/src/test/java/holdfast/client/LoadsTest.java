@@ -3,13 +3,17 @@ package holdfast.client;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.logging.Logger;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterEach;
@@ -69,6 +73,75 @@ class LoadsTest {
             return cache.getOrLoad("inner", () -> Optional.of("nested"));
         });
         assertEquals(Optional.of("nested"), loaded);
+    }
+
+    @Test
+    void aCallerThatIsInterruptedGivesUpTheClaimThatArrivesLater() throws Exception {
+        client.get("connected");
+        var cache = builder.awaitElections().build(Codec.UTF8);
+        var read = new FutureTask<>(() -> cache.getOrLoad("a", Optional::empty));
+        var thread = new Thread(read);
+        node.beforeLoadAnswer = () -> {
+            thread.interrupt();
+            assertThrows(ExecutionException.class, read::get);
+        };
+        thread.start();
+        assertTrue(node.fills.take().getGiveUp());
+    }
+
+    @Test
+    void theInterruptOfALoaderIsNotShared() throws Exception {
+        client.get("connected");
+        var cache = builder.build(Codec.UTF8);
+        var followers = new CopyOnWriteArrayList<FutureTask<Optional<String>>>();
+        assertThrows(
+                IllegalStateException.class,
+                () -> cache.getOrLoad("a", () -> {
+                    followers.add(waitingIn("follow", () -> cache.getOrLoad("a", () -> Optional.of("own"))));
+                    throw new IllegalStateException(new InterruptedException());
+                }));
+        assertEquals(Optional.of("own"), followers.get(0).get());
+    }
+
+    /** The node has no quorum until the breaker, which a pending invalidation opens, has sent its probe. */
+    private void electAfterOutageTimeout() {
+        client.get("connected");
+        var hasProbed = new AtomicBoolean();
+        node.fate = arrival -> {
+            if (arrival.operation().hasGet()) hasProbed.set(true);
+            return hasProbed.get() ? FakeNode.Fate.SERVE : FakeNode.Fate.REFUSE_WITHOUT_QUORUM;
+        };
+    }
+
+    @Test
+    void anInvalidationOutlastsAnElectionUnlessTheUserDeclines() {
+        electAfterOutageTimeout();
+        assertTrue(builder.build(Codec.UTF8).invalidate("a"));
+        electAfterOutageTimeout();
+        Thread.currentThread().interrupt();
+        assertTrue(builder.build(Codec.UTF8).invalidateAll());
+        assertTrue(Thread.interrupted());
+        node.fate = arrival -> FakeNode.Fate.REFUSE_WITHOUT_QUORUM;
+        var patient = client.withTimeout(Duration.ofMinutes(1)).cache("row/", Duration.ofHours(1));
+        assertFalse(patient.confirmInvalidations(false).build(Codec.UTF8).invalidate("a"));
+        node.fate = arrival -> FakeNode.Fate.SERVE;
+    }
+
+    @Test
+    void aCacheThatAwaitsElectionsKeepsItsValues() {
+        client.put("row/a", "kept");
+        var refusals = new AtomicInteger(15); // Their pauses add up to more than the outage timeout.
+        node.fate =
+                arrival -> refusals.getAndDecrement() > 0 ? FakeNode.Fate.REFUSE_WITHOUT_QUORUM : FakeNode.Fate.SERVE;
+        assertEquals(
+                Optional.of("kept"),
+                builder.awaitElections().build(Codec.UTF8).lookUp("a").value());
+    }
+
+    @Test
+    void aValueThatWriteBehindWouldIgnoreIsRefused() {
+        var cache = builder.writeBehind().build(Codec.UTF8);
+        assertThrows(IllegalStateException.class, () -> cache.prepareOverwrite("a", Optional.of("lost")));
     }
 
     @Test
