@@ -6,7 +6,9 @@ from django.core.wsgi import get_wsgi_application
 from django.db import models
 from django.http import Http404, HttpRequest, JsonResponse
 from django.urls import path
+from django.utils.deprecation import MiddlewareMixin
 from django.views.decorators.http import require_GET, require_http_methods
+from holdfast.patterns import InvalidationError
 from psycopg.conninfo import conninfo_to_dict
 
 from examples.shop import CACHE_URL, DATABASE_URL, FOLLOW_TRANSACTIONS, REDIS_TIMEOUT, TTL, USES_REDIS
@@ -24,6 +26,15 @@ REDIS = {
         "SOCKET_CONNECT_TIMEOUT": REDIS_TIMEOUT,
     },
 }
+
+
+class AcceptUnconfirmed(MiddlewareMixin):  # type: ignore[misc]  # Django has no types
+    """Answers 202 if a write has committed, but the cluster has not confirmed its delete."""
+
+    def process_exception(self, request: HttpRequest, error: Exception) -> JsonResponse | None:
+        return JsonResponse(request.report, status=202) if isinstance(error, InvalidationError) else None
+
+
 database = conninfo_to_dict(DATABASE_URL.replace("+psycopg", ""))
 settings.configure(
     CACHES={"default": {**(REDIS if USES_REDIS else HOLDFAST), "LOCATION": CACHE_URL, "TIMEOUT": TTL}},
@@ -37,7 +48,7 @@ settings.configure(
         }
     },
     ALLOWED_HOSTS=["localhost", "127.0.0.1"],
-    MIDDLEWARE=["django.middleware.common.CommonMiddleware"],
+    MIDDLEWARE=["django.middleware.common.CommonMiddleware", f"{__name__}.AcceptUnconfirmed"],
     ROOT_URLCONF=__name__,
 )
 app = get_wsgi_application()
@@ -67,11 +78,11 @@ def read(_: HttpRequest, product_id: int) -> JsonResponse:
 
 
 @require_http_methods(["PUT"])
-def write(_: HttpRequest, product_id: int, price: int) -> JsonResponse:
+def write(request: HttpRequest, product_id: int, price: int) -> JsonResponse:
     Product.objects.filter(id=product_id, price__lt=price).update(price=price)
-    with cache_time() as report:
+    with cache_time() as request.report:
         cache.delete(f"price/{product_id}")
-    return JsonResponse(report)
+    return JsonResponse(request.report)
 
 
 urlpatterns = [path("products/<int:product_id>", read), path("products/<int:product_id>/<int:price>", write)]

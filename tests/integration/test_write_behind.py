@@ -671,7 +671,7 @@ def test_a_refused_write_is_invalidated_and_comes_back_only_on_request(site):
     with site.client("final") as client:
         site.run("write-behind create final -n final --prefix p/ --table final")
         cache = BlockingCached(client, prefix="p/", load=load, ttl=600, write_behind=True, cache_timeout=30)
-        with pytest.raises(NotStoredError, match="UNIQUE"):
+        with pytest.raises(NotStoredError, check=lambda error: "UNIQUE" in str(error.__cause__)):
             cache.set("b", "taken", wait=True)
         assert cache.get("b") == "old"
         site.sql("UPDATE final SET value = 'newer ' || key")

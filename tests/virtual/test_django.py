@@ -7,6 +7,7 @@ import asyncio
 import pytest
 from django.conf import UserSettingsHolder, global_settings, settings
 from holdfast.django import HoldfastCache, _backend
+from holdfast.patterns import InvalidationError
 from holdfast.patterns._outages.callers import caller_of
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S, RECENT_MS
@@ -18,7 +19,7 @@ from tests.virtual.world import until
 pytestmark = pytest.mark.slow
 
 FAULTS = ["pause", "kill", "lose_power"]
-BEFORE = {"old": 1, "deleted": 1, "counter": 1, "touched": 1, "user:1:a": 1, "user:1:b": 1}
+BEFORE = {"moved": 1, "old": 1, "deleted": 1, "counter": 1, "touched": 1, "user:1:a": 1, "user:1:b": 1}
 # Each with its result if it succeeds.
 WRITES = {
     "set": (lambda cache: cache.aset("old", 2), True),
@@ -28,6 +29,7 @@ WRITES = {
     "incr": (lambda cache: cache.aincr("counter"), 2),
     "touch": (lambda cache: cache.atouch("touched", 900), True),
     "delete": (lambda cache: cache.adelete("deleted"), True),
+    "incr_version": (lambda cache: cache.aincr_version("moved"), 2),
     "delete_pattern": (lambda cache: cache.adelete_pattern("user:*:a"), 1),
 }
 AFTER = dict.fromkeys(["old", "one", "two", "lock", "begun", "counter"], 2) | {"touched": 1, "user:1:b": 1}
@@ -38,9 +40,9 @@ def worker(monkeypatch):
     """Makes the backend of a new process. Its client runs on the virtual loop, not in a thread."""
     monkeypatch.setattr(_backend, "caller_of", lambda client, **_: caller_of(client, blocks=False))
 
-    async def start(cluster, follows=False):
+    async def start(cluster, follows=False, **options):
         monkeypatch.setattr(_backend, "_known", {})
-        cache = HoldfastCache(cluster.endpoints, {"OPTIONS": {"FOLLOW_TRANSACTIONS": follows}})
+        cache = HoldfastCache(cluster.endpoints, {"OPTIONS": {"FOLLOW_TRANSACTIONS": follows, **options}})
         cache._alias.client = await cluster.client(timeout_s=5, wait=False)
         return cache
 
@@ -49,9 +51,9 @@ def worker(monkeypatch):
     settings._wrapped = before
 
 
-async def connected(worker, cluster):
+async def connected(worker, cluster, **options):
     """A backend that has stored BEFORE. The first writes of a new cluster are slow, so they come earlier."""
-    cache = await worker(cluster)
+    cache = await worker(cluster, **options)
     await cache.client.put_many({"a": "", "z": ""})
     assert await cache.aset_many(BEFORE) == []
     return cache
@@ -128,11 +130,11 @@ async def test_a_full_outage_costs_all_calls_together_little_more_than_the_timeo
     cluster, worker, fault, state
 ):
     """However long it lasts. Afterwards writes wait for elections again."""
-    cache = await connected(worker, cluster)
+    cache = await connected(worker, cluster, CONFIRM_DELETES="sessions")
     for node in cluster.nodes.values():
         getattr(node, fault)()
     if state == "new":
-        cache = await worker(cluster)
+        cache = await worker(cluster, CONFIRM_DELETES="sessions")
 
     waited_s = await seconds_of(cluster, cache.aget("any")) if state == "reads first" else 0
     for _ in range(14):
@@ -146,6 +148,25 @@ async def test_a_full_outage_costs_all_calls_together_little_more_than_the_timeo
     await Cluster.of(cache.client).settled()
     await fail_leader(cluster, "pause")
     assert await cache.aadd("after", 1)
+
+
+@pytest.mark.parametrize(("fault", "at_most_s"), [("kill", 0.3), ("pause", 2.5)])
+@with_cluster()
+async def test_deletes_raise_and_stop_waiting_when_all_nodes_are_known_to_be_gone(
+    cluster, worker, fault, at_most_s
+):
+    cache = await connected(worker, cluster)
+    for node in cluster.nodes.values():
+        getattr(node, fault)()
+
+    waited_s = 0
+    for _ in range(14):
+        delete = asyncio.ensure_future(cache.adelete("deleted"))
+        waited_s += await seconds_of(cluster, delete)
+        assert isinstance(delete.exception(), InvalidationError)
+        await asyncio.sleep(0.5)
+
+    assert waited_s < at_most_s
 
 
 @pytest.mark.parametrize(("fault", "at_most_s"), [("kill", 0.3), ("pause", 2.5)])

@@ -1,5 +1,6 @@
 """A cache backend for Django. See docs/guide/django.md."""
 
 from holdfast.django._backend import HoldfastCache
+from holdfast.django._errors import CounterUnavailableError
 
-__all__ = ["HoldfastCache"]
+__all__ = ["CounterUnavailableError", "HoldfastCache"]

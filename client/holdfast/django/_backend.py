@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import inspect
 import re
+import warnings
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextvars import ContextVar
@@ -19,20 +20,23 @@ from django.core.cache.backends.base import (
     DEFAULT_TIMEOUT,
     MEMCACHE_MAX_KEY_LENGTH,
     BaseCache,
+    CacheKeyWarning,
     default_key_func,
 )
 
 from holdfast._process import fork_guard
 from holdfast._shared.cached_values import shortened
+from holdfast._shared.protocol.arguments import TTL_MS_MIN
 from holdfast.blocking import BlockingClient
 from holdfast.django import _globs as globs
+from holdfast.django._errors import not_counted, not_found, would_restart_counter
 from holdfast.django._loading import called
 from holdfast.django._lock import Lock
-from holdfast.django._operations import CopyOperations, Operations, SessionOperations
+from holdfast.django._operations import CopyOperations, Operations, SessionOperations, report
 from holdfast.django._options import Options, misconfigured, options_of
 from holdfast.django._protections import Matches
 from holdfast.django._sessions import COPY, SESSION, SessionCopies, Sessions
-from holdfast.django._store import Store
+from holdfast.django._store import Store, Throttles
 from holdfast.django._values import (
     KEY_MAX,
     MISSING,
@@ -45,9 +49,12 @@ from holdfast.django._values import (
 from holdfast.errors import InvalidError
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._caches import switch
+from holdfast.patterns._errors import InvalidationError
 from holdfast.patterns._loading.loader import bound_here
 from holdfast.patterns._outages.callers import Caller, ThreadCaller, caller_of, run_blocking
 from holdfast.patterns._outages.shards import WaitPolicy
+from holdfast.patterns._transactions import django_db, unconfirmed
+from holdfast.patterns._transactions.failures import Failure
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -59,6 +66,7 @@ THROTTLE: Final = (
     "throttle_"  # the keys of Django REST framework's throttles, which count failed requests too
 )
 _SPECIAL: Final = (SESSION, THROTTLE)
+_NOT_FOR_MEMCACHED: Final = re.compile(r"[\x00-\x20\x7f]")
 
 
 class Alias:
@@ -74,10 +82,11 @@ class Alias:
         at_once = options._replace(follow_transactions=False, stale_for=0)
         self.options, self.client = options, options.connect(options.namespace, prefix)
         self.values = Operations(Store(prefix, options, options.near_cache_ms), options)
-        self.throttles = Operations(Store(prefix, options), at_once)
+        self.throttles = Operations(Throttles(prefix, options), at_once)
         self.sessions = SessionOperations(Sessions(of_sessions, options), at_once)
         self.copies = CopyOperations(SessionCopies(of_sessions, options), options)
         self._callers: dict[tuple[int, bool], Caller] = {}
+        django_db.follow_commits()
         if options.follow_transactions is not False:
             transactions.observe()
 
@@ -180,9 +189,15 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return self._alias.client
 
     def validate_key(self, key: str) -> None:
-        """Warns about keys that memcached would reject, skipping Django's slow check for ordinary keys."""
-        if len(key) > MEMCACHE_MAX_KEY_LENGTH or " " in key or not key.isprintable():
-            super().validate_key(key)
+        """Warns about keys that memcached would reject, as Django does, but without showing them."""
+        if len(key) > MEMCACHE_MAX_KEY_LENGTH:
+            message = (
+                f"Cache key will cause errors if used with memcached (longer than {MEMCACHE_MAX_KEY_LENGTH})"
+            )
+            warnings.warn(message, CacheKeyWarning, stacklevel=1)
+        if (" " in key or not key.isprintable()) and _NOT_FOR_MEMCACHED.search(key):
+            message = "Cache key contains characters that will cause errors if used with memcached"
+            warnings.warn(message, CacheKeyWarning, stacklevel=1)
 
     def _place(self, key: Any, version: Version) -> tuple[Operations, bytes]:
         operations = self._alias.operations_for(key)
@@ -210,14 +225,15 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     async def _locate_all(
         self, caller: Caller, keys: Iterable[Any], version: Version
-    ) -> dict[Operations, dict[bytes, Any]]:
+    ) -> dict[Operations, dict[bytes, list[Any]]]:
+        """Groups keys by store and by stored key, which keys such as `1` and `"1"` share."""
         listed = list(keys)
         located = await self._making_keys(
             caller, listed, lambda: [self._place(key, version) for key in listed]
         )
-        places: dict[Operations, dict[bytes, Any]] = defaultdict(dict)
+        places: dict[Operations, dict[bytes, list[Any]]] = defaultdict(dict)
         for key, (operations, name) in zip(listed, located, strict=True):
-            places[operations][name] = key
+            places[operations].setdefault(name, []).append(key)
         return places
 
     def _ttl_ms(self, timeout: Any) -> int | None:
@@ -258,7 +274,9 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         hits: dict[Any, Any] = {}
         for operations, names in (await self._locate_all(caller, keys, version)).items():
             values = await operations.get_many(caller, names)
-            hits |= {key: values[name] for name, key in names.items() if values[name] is not MISSING}
+            for name, same_keys in names.items():
+                if values[name] is not MISSING:
+                    hits |= dict.fromkeys(same_keys, values[name])
         return hits
 
     async def _get_or_set(
@@ -298,7 +316,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     ) -> bool:
         """Stores a value and returns whether it was stored. With `nx`, it behaves like `add`."""
         (operations, name), ttl_ms = await self._locate(caller, key, version), self._ttl_ms(timeout)
-        if nx:
+        if nx or (ttl_ms != 0 and would_restart_counter(name)):
             return await operations.add(caller, name, value, ttl_ms)
         if name == _missed.get() and isinstance(operations, CopyOperations):
             _missed.set(None)
@@ -310,9 +328,11 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     ) -> list[Any]:
         """Stores many values, and returns the keys that could not be stored."""
         failed = []
-        for operations, names in (await self._locate_all(caller, data, version)).items():
-            values = {name: data[key] for name, key in names.items()}
-            failed += [names[name] for name in await operations.set(caller, values, self._ttl_ms(timeout))]
+        with unconfirmed.raising():
+            for operations, names in (await self._locate_all(caller, data, version)).items():
+                values = {name: data[keys[-1]] for name, keys in names.items()}
+                for name in await operations.set(caller, values, self._ttl_ms(timeout)):
+                    failed += names[name]
         return failed
 
     async def _add(
@@ -339,29 +359,36 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     ) -> Any:
         """Atomically adds `delta` to a value, and returns the result.
 
-        Raises ValueError if the key is missing or the cluster is unavailable. With `ignore_key_check`, a
-        missing key starts at 0 and never expires.
+        Raises ValueError if the key is missing, and its subclass CounterUnavailableError during an outage.
+        With `ignore_key_check`, a missing key starts at 0 and never expires.
         """
         operations, name = await self._locate(caller, key, version)
         value = await operations.incr(caller, name, delta)
         if value is MISSING and ignore_key_check:
             await operations.add(caller, name, 0, None, is_lock=False)
             value = await operations.incr(caller, name, delta)
-        if value is MISSING or value is None:
-            raise ValueError(f"Key '{key}' not found" + ": the cache does not answer" * (value is None))
+        if value is None:
+            raise not_counted(name, operations.store.prefix)
+        if value is MISSING:
+            raise not_found(name, operations.store.prefix)
         return value
 
     async def _incr_version(self, caller: Caller, key: Any, delta: int = 1, version: Version = None) -> int:
         """Moves a value to a new version and returns that version.
 
-        Like django-redis, it keeps the timeout.
+        Like django-redis, it keeps the timeout. During an outage, it deletes both versions instead.
         """
         old: int = self.version if version is None else version
         operations, name = await self._locate(caller, key, old)
-        value, left_ms = await operations.get(caller, name), await operations.left_ms(caller, name)
+        _, new_name = await self._locate(caller, key, old + delta)
+        current = await operations.get_for_update(caller, name)
+        if current is None:
+            await operations.delete(caller, {name, new_name})
+            return old + delta
+        value, left_ms = current
         if value is MISSING:
-            raise ValueError(f"Key '{key}' not found")
-        await self._set(caller, key, value, None if left_ms is None else left_ms / 1000, old + delta)
+            raise not_found(name, operations.store.prefix)
+        await operations.set(caller, {new_name: value}, left_ms and max(left_ms, TTL_MS_MIN))
         await operations.delete(caller, [name])
         return old + delta
 
@@ -375,22 +402,26 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     # ---- deleting ----
 
     async def _delete(self, caller: Caller, key: Any, version: Version = None) -> bool:
-        """Deletes a key and returns whether it existed."""
+        """Deletes a key and returns whether it existed.
+
+        Like every other delete, it raises InvalidationError if the cluster does not confirm it. Inside a
+        transaction, the commit raises that error instead.
+        """
         operations, name = await self._locate(caller, key, version)
         return bool(await operations.delete(caller, [name]))
 
     async def _delete_many(self, caller: Caller, keys: Iterable[Any], version: Version = None) -> int:
         """Deletes keys and returns how many existed, as django-redis does."""
         places = await self._locate_all(caller, keys, version)
-        return sum([await operations.delete(caller, names) for operations, names in places.items()])
+        with unconfirmed.raising():
+            return sum([await operations.delete(caller, names) for operations, names in places.items()])
 
     async def _clear(self, caller: Caller) -> None:
         """Deletes all values and sessions under this cache's KEY_PREFIX."""
         alias = await self._alias_for(caller)
         values, copies = alias.values, alias.copies
-        try:
+        with unconfirmed.raising():
             await values.delete_range(caller, values.store.prefix)
-        finally:
             await copies.delete_range(caller, copies.store.prefix, may_raise=values.store.confirms)
 
     delete, adelete = _both(_delete)
@@ -429,14 +460,23 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         del itersize
         count = 0
         _, searches = await self._searches(caller, pattern, version)
-        for operations, start, matches in searches:
-            names = await operations.scan(caller, start, matches, WaitPolicy.ELECTION)
-            if names is not None:
-                operations.protections.deleted_range(caller, start, matches)
-                await operations.delete(caller, names)
-                count += sum(names.values())
-            elif operations is searches[0][0]:  # spare sessions unless the pattern names them
-                await operations.delete_range(caller, start)
+        first = searches[0][0]
+        with unconfirmed.raising():
+            for operations, start, matches in searches:
+                names = await operations.scan(caller, start, matches, WaitPolicy.ELECTION)
+                if names is not None:
+                    operations.protections.deleted_range(
+                        caller, start, matches, must_confirm=first.store.confirms
+                    )
+                    await operations.delete(caller, names)
+                    count += sum(names.values())
+                elif operations is first:  # spare sessions unless the pattern names them
+                    await operations.delete_range(caller, start)
+                elif first.store.confirms:
+                    message = (
+                        "sessions that match the pattern are not deleted, as the cluster does not answer"
+                    )
+                    report(Failure(InvalidationError(f"{message}: delete the pattern again later")))
         return count
 
     def _key_head(self, pattern: str, version: Version) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import weakref
+from collections.abc import Awaitable
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -57,6 +58,7 @@ class Changes:
         ranges: The prefixes that the transaction has deleted.
         refilled: The keys that were deleted and set again before the transaction's first database write, and
             therefore hold the old row.
+        must_confirm: Whether a failure of the commit's deletes raises InvalidationError.
     """
 
     def __init__(self) -> None:
@@ -64,6 +66,7 @@ class Changes:
         self.added: set[bytes] = set()
         self.ranges: set[bytes] = set()
         self.refilled: set[bytes] = set()
+        self.must_confirm = False
         self._bytes = 0
 
     def put(self, key: bytes, change: Change) -> None:
@@ -95,8 +98,12 @@ class Changes:
             elif change.mark is not None:
                 deleted.add(key)
         scopes = [*map(Scope, ranges), *([Scope(store.prefix, frozenset(deleted))] if deleted else ())]
-        await together(partial(store.delete, cluster, scope, may_raise=False) for scope in scopes)
-        await together(writes)
+        try:
+            await together(
+                partial(store.delete, cluster, scope, may_raise=self.must_confirm) for scope in scopes
+            )
+        finally:
+            await together(writes)
 
 
 def open_transactions() -> list[Transaction]:
@@ -141,12 +148,14 @@ class Transactions:
     def _begin(self, cluster: Cluster, transaction: Transaction) -> Changes:
         changes = self._changes[transaction] = Changes()
 
-        def commit() -> None:
+        def commit() -> Awaitable[None] | None:
             valid_after_ms = transaction.undone_ms if transaction.is_committed else math.inf
             if not transaction.has_written:
                 changes.ranges, changes.refilled = set(), set()
-            if changes.by_key or changes.ranges or changes.refilled:
-                from_anywhere(cluster, partial(changes.commit, cluster, self._store, valid_after_ms))
+            if not (changes.by_key or changes.ranges or changes.refilled):
+                return None
+            apply = partial(changes.commit, cluster, self._store, valid_after_ms)
+            return from_anywhere(cluster, apply, must_confirm=changes.must_confirm)
 
         transaction.add(Invalidation(changes.by_key.__contains__, commit, elapsed_ms()))
         return changes

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 from typing import Any, Final, Self
 
 from holdfast._process.home_loop import running_loop
+from holdfast._shared.logged_keys import logged_key
 from holdfast._shared.protocol.argument_types import real
 from holdfast.blocking import BlockingClient
 from holdfast.django._values import in_django_thread
@@ -131,7 +132,7 @@ class Lock:
 
     def _leave(self, error: BaseException | None) -> None:
         if (block := vars(self._local).pop("block", None)) is None:
-            raise LockError(f"{self.name!r} is not released: this thread has not acquired it")
+            raise LockError(f"{logged_key(self.name)} is not released: this thread has not acquired it")
         try:
             block.leave(error)
         except LeaseLostError as lost:
@@ -156,11 +157,12 @@ class Lock:
         Raises LockError if the lock is not held or has no `timeout`.
         """
         if (lease := self._lease()) is None or not self.timeout:
-            raise LockError(f"{self.name!r} is not extended: it must be acquired, and have a `timeout`")
+            name = logged_key(self.name)
+            raise LockError(f"{name} is not extended: it must be acquired, and have a `timeout`")
         seconds = real(additional_time, "additional_time") + (0 if replace_ttl else max(0, lease._left_s()))
         ttl_ms = duration_ms(seconds, "additional_time") if lease.is_held else 0
         if not (ttl_ms and run_blocking(caller_of(self._client, blocks=True).run(lease._restart(ttl_ms)))):
-            raise NotOwnedError(f"{self.name!r} is not extended: it has expired")
+            raise NotOwnedError(f"{logged_key(self.name)} is not extended: it has expired")
         return True
 
     def reacquire(self) -> bool:

@@ -5,7 +5,8 @@ They run in the caller's thread or task; see `callers.py`. A `ttl_ms` of 0 means
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+import contextlib
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from typing import Any
 
@@ -17,10 +18,35 @@ from holdfast.django._protections import Matches, Protections
 from holdfast.django._sessions import SessionCopies, Unread, not_saved
 from holdfast.django._store import NOT_AN_INT64, Store, together
 from holdfast.django._values import INT64, MISSING, NEVER_MS, all_unpickled, data_of, dumped, unpickled
+from holdfast.patterns import _transactions as transactions
+from holdfast.patterns._errors import InvalidationError
 from holdfast.patterns._loading.loader import bound_here, enclosing_keys
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.invalidations import AT_ONCE, Scope
 from holdfast.patterns._outages.shards import WaitPolicy
+from holdfast.patterns._transactions import django_db
+from holdfast.patterns._transactions.failures import Failure
+from holdfast.types import Reading
+
+
+def report(failure: Failure) -> None:
+    """Raises the error of an unconfirmed delete, or leaves it to the commit of the caller's transaction."""
+    django_db.use_connections()
+    transactions.report(failure)
+
+
+@contextlib.contextmanager
+def _reported(caller: Caller, scope: Scope) -> Iterator[None]:
+    try:
+        yield
+    except InvalidationError as error:
+        report(Failure(error, partial(caller.cluster.invalidations.is_pending, scope)))
+
+
+def _left_ms(reading: Reading) -> int | None:
+    if data_of(reading) is None:
+        return 0
+    return reading.ttl_ms if 0 < reading.ttl_ms <= NEVER_MS else None
 
 
 class Operations:
@@ -60,9 +86,14 @@ class Operations:
         if change := self.transactions.find(key):
             return 0 if change.data is None else change.left_ms
         reading = await self.store.read(caller, key)
-        if reading is None or data_of(reading) is None:
-            return 0
-        return reading.ttl_ms if 0 < reading.ttl_ms <= NEVER_MS else None
+        return 0 if reading is None else _left_ms(reading)
+
+    async def get_for_update(self, caller: Caller, key: bytes) -> tuple[Any, int | None] | None:
+        """Returns the value or `MISSING`, and its `left_ms`. Waits as a write does, and then returns None."""
+        if change := self.transactions.find(key):
+            return await unpickled(caller, change.current), change.left_ms
+        reading = await caller.run(self.store.read_for_update(caller.cluster, key))
+        return None if reading is None else (await unpickled(caller, reading.value), _left_ms(reading))
 
     async def scan(
         self, caller: Caller, prefix: bytes, matches: Matches, wait_policy: WaitPolicy
@@ -178,8 +209,10 @@ class Operations:
         if not keys:
             return 0
         held = {key: change.current is not None for key in keys if (change := self.transactions.find(key))}
-        self.protections.deleted(caller, keys)
+        must_confirm = may_raise and self.store.confirms
+        self.protections.deleted(caller, keys, must_confirm=must_confirm)
         for changes in self.transactions.open(caller):
+            changes.must_confirm |= must_confirm
             for key in keys:
                 if key in changes.added:
                     changes.forget(key)
@@ -190,16 +223,21 @@ class Operations:
             for part in (frozenset(keys).difference(held), frozenset(held))
             if part
         ]
-        counts = await caller.run(together(calls))
+        counts = [0]
+        with _reported(caller, Scope(self.store.prefix, frozenset(keys))):
+            counts = await caller.run(together(calls))
         return sum(held.values()) + (counts[0] if len(held) < len(keys) else 0)
 
     async def delete_range(self, caller: Caller, prefix: bytes, *, may_raise: bool = True) -> None:
-        self.protections.deleted_range(caller, prefix)
+        must_confirm = may_raise and self.store.confirms
+        self.protections.deleted_range(caller, prefix, must_confirm=must_confirm)
         for changes in self.transactions.open(caller):
+            changes.must_confirm |= must_confirm
             changes.ranges.add(prefix)
             for key in [key for key in changes.by_key if key.startswith(prefix)]:
                 changes.forget(key)
-        await caller.run(self.store.delete(caller.cluster, Scope(prefix), may_raise=may_raise))
+        with _reported(caller, Scope(prefix)):
+            await caller.run(self.store.delete(caller.cluster, Scope(prefix), may_raise=may_raise))
 
     # ---- locks and counters: they take effect immediately, unless the transaction has set the key ----
 

@@ -38,7 +38,7 @@ class Options(NamedTuple):
     cache_timeout: float = CACHE_TIMEOUT_S
     near_cache_ms: int | None = None
     near_cache_bytes: int = NearCache().max_bytes
-    confirm_deletes: str = "sessions"
+    confirm_deletes: str = "all"
     follow_transactions: bool | None = None
     lock_namespace: str = "locks"
     client: BlockingClient | None = None

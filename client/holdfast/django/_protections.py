@@ -7,7 +7,7 @@ removes the values that `get_or_set` loaded after the transaction's first databa
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 
 from holdfast._shared.system import elapsed_ms
@@ -29,6 +29,7 @@ class Deletes:
         ranges: The deleted prefixes, each with the matcher of its pattern if it has one.
         stored: The keys that were stored again after they or their range were deleted. The commit keeps them.
         locks: The keys acquired with `add`. Deleting one releases a lock, so that delete is not repeated.
+        must_confirm: Whether a failure of the repeated deletes raises InvalidationError.
     """
 
     def __init__(self) -> None:
@@ -36,6 +37,7 @@ class Deletes:
         self.ranges: set[tuple[bytes, Matches | None]] = set()
         self.stored: set[bytes] = set()
         self.locks: set[bytes] = set()
+        self.must_confirm = False
 
     async def repeat(self, cluster: Cluster, store: Store) -> None:
         """Repeats a transaction's cache deletes after it has committed. Runs on the client's event loop."""
@@ -48,7 +50,7 @@ class Deletes:
             else:
                 keys |= scanned.keys() - spared
         scopes += [Scope(store.prefix, frozenset(keys))] if keys else []
-        await together(partial(store.delete, cluster, scope, may_raise=False) for scope in scopes)
+        await together(partial(store.delete, cluster, scope, may_raise=self.must_confirm) for scope in scopes)
 
 
 class Protections:
@@ -65,13 +67,17 @@ class Protections:
         """Returns the caller's open transactions that have written to the database."""
         return [each for each in open_transactions() if each.has_written] if self._are_on else []
 
-    def deleted(self, caller: Caller, keys: Collection[bytes]) -> None:
+    def deleted(self, caller: Caller, keys: Collection[bytes], *, must_confirm: bool) -> None:
         for deletes in self._open(caller):
+            deletes.must_confirm |= must_confirm
             _add(deletes.keys, set(keys) - deletes.locks)
             deletes.stored.difference_update(keys)
 
-    def deleted_range(self, caller: Caller, prefix: bytes, matches: Matches | None = None) -> None:
+    def deleted_range(
+        self, caller: Caller, prefix: bytes, matches: Matches | None = None, *, must_confirm: bool
+    ) -> None:
         for deletes in self._open(caller):
+            deletes.must_confirm |= must_confirm
             deletes.ranges.add((prefix, matches))
             inside = (key for key in deletes.stored if key.startswith(prefix))
             deletes.stored -= {key for key in inside if matches is None or matches(key)}
@@ -98,11 +104,13 @@ class Protections:
     def _begin(self, cluster: Cluster, transaction: Transaction) -> Deletes:
         deletes = self._deletes[transaction] = Deletes()
 
-        def commit() -> None:
+        def commit() -> Awaitable[None] | None:
             if not transaction.has_written:
                 deletes.ranges.clear()
-            if deletes.keys or deletes.ranges:
-                from_anywhere(cluster, partial(deletes.repeat, cluster, self._store))
+            if not (deletes.keys or deletes.ranges):
+                return None
+            repeat = partial(deletes.repeat, cluster, self._store)
+            return from_anywhere(cluster, repeat, must_confirm=deletes.must_confirm)
 
         transaction.add(Invalidation(lambda _: False, commit, elapsed_ms()))
         return deletes

@@ -15,7 +15,6 @@ from holdfast.django._store import Store, put_if, together
 from holdfast.django._values import data_of
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.patterns._caching import caching
-from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import Scope
 from holdfast.patterns._outages.shards import WaitPolicy
@@ -90,16 +89,8 @@ class Sessions(SessionCopies):
     There is no other copy of a session, so reads wait for an election and a failed write raises.
     """
 
+    reads_wait = True
     raises_limits = True
-
-    async def read(self, caller: Caller, key: bytes) -> Reading | None:
-        reading = await super().read(caller, key)
-        return await caller.run(self._read_again(caller.cluster, key)) if reading is None else reading
-
-    async def _read_again(self, cluster: Cluster, key: bytes) -> Reading | None:
-        if cluster.invalidations.covers(key):
-            return None
-        return await self.read_for_update(cluster, key)
 
     async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
         put = partial(put_if, cluster.client, key, data, ttl_ms, _is_alive)

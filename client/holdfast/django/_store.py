@@ -1,7 +1,7 @@
 """Runs a Django cache's operations on the cluster. All but `read` run on the client's event loop.
 
 - Every write waits for an election. Reads do not, and neither does storing what a read has loaded.
-- A `set` that fails leaves no old value: it is retried as a delete.
+- A `set` that fails leaves no old value: it is retried as a delete. `Throttles` is the exception.
 - `add`, `incr` and `touch` serve as locks and counters. If they fail, they report it and delete nothing.
 """
 
@@ -37,6 +37,7 @@ class Store:
     """Reads and writes a Django cache's keys under one prefix. A `ttl_ms` of None means no expiry."""
 
     wait_policy = WaitPolicy.ELECTION  # how long writes wait for the cluster
+    reads_wait = False  # reads wait as writes do, because the caller would store what it makes of a miss
     raises_limits = False  # `add` raises if the namespace is full or beyond its rate
 
     def __init__(self, prefix: bytes, options: Options, bound_ms: int | None = None) -> None:
@@ -47,7 +48,10 @@ class Store:
 
     async def read(self, caller: Caller, key: bytes) -> Reading | None:
         """Reads a key, or returns None if it is unavailable."""
-        return await caller.read(key, bound_here(self.bound_ms), self.limit_s)
+        reading = await caller.read(key, bound_here(self.bound_ms), self.limit_s)
+        if reading is None and self.reads_wait and not caller.cluster.invalidations.covers(key):
+            return await caller.run(self.read_for_update(caller.cluster, key))
+        return reading
 
     async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
         put = partial(caching(cluster.client).put, key, data, ttl_ms=stored_ttl_ms(ttl_ms))
@@ -206,14 +210,34 @@ class Store:
                 return has_value
 
 
+class Throttles(Store):
+    """The store for the throttles of Django REST framework, which count with `get` and `set`.
+
+    An outage must not restart their counts, so reads wait for an election and a failed `set` deletes nothing.
+    """
+
+    reads_wait = True
+
+    async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
+        put = partial(caching(cluster.client).put, key, data, ttl_ms=stored_ttl_ms(ttl_ms))
+        return await cluster.attempt(key, put, self.limit_s, wait_policy=self.wait_policy) is not None
+
+
 async def together(calls: Iterable[Callable[[], Coroutine[Any, Any, T]]]) -> list[T]:
-    """Runs the calls concurrently, `AT_ONCE` at a time, and returns their results in order."""
+    """Runs the calls concurrently, `AT_ONCE` at a time, and returns their results in order.
+
+    If one raises, the others still run, so that every delete is at least retried.
+    """
     waiting = list(calls)
     if len(waiting) == 1:
         return [await waiting[0]()]
-    results: list[T] = []
+    results: list[Any] = []
     for first in range(0, len(waiting), AT_ONCE):
-        results += await asyncio.gather(*(call() for call in waiting[first : first + AT_ONCE]))
+        batch = waiting[first : first + AT_ONCE]
+        results += await asyncio.gather(*(call() for call in batch), return_exceptions=True)
+    for result in results:
+        if isinstance(result, BaseException):
+            raise result
     return results
 
 

@@ -27,7 +27,9 @@ from holdfast._shared.protocol.arguments import TTL_MS_MAX, TTL_MS_MIN
 from holdfast.errors import ClientUnusableError, Reason
 from holdfast.keys import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from holdfast.patterns._arguments import SUFFIX_BYTES
+from holdfast.patterns._errors import logged_error
 from holdfast.patterns._outages.callers import Caller, ThreadCaller
+from holdfast.patterns._outages.shards import logged_cache_key
 from holdfast.types import Reading
 
 T = TypeVar("T")
@@ -78,7 +80,8 @@ def dumps(value: Any, key: bytes) -> bytes | None:
     if VALUE_BYTES_MAX < len(data) <= PICKLE_BYTES_MAX:
         data = _COMPRESSED + zlib.compress(data, 1)
     if len(data) > VALUE_BYTES_MAX:
-        log.warning("%r is not cached: it has %d bytes, at most %d", key, len(data), VALUE_BYTES_MAX)
+        name = logged_cache_key(key)
+        log.warning("%s is not cached: it has %d bytes, at most %d", name, len(data), VALUE_BYTES_MAX)
         return None
     return data
 
@@ -174,7 +177,7 @@ def loads(data: bytes | None, default: Any = MISSING) -> Any:
             return pickle.loads(zlib.decompress(data[1:]))  # noqa: S301 - the same, compressed
         return default if data.startswith(RESERVED) else int(data)
     except Exception as error:  # noqa: BLE001 - a pickle may raise anything
-        log.warning("a cached value cannot be read (%r), so it counts as missing", error)
+        log.warning("a cached value cannot be read (%s), so it counts as missing", logged_error(error))
         return default
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -39,7 +40,10 @@ class StoreError(PatternError):
 
 
 class InvalidationError(PatternError):
-    """The cluster did not confirm an invalidation, so it may serve the old value. The client retries it."""
+    """The cluster did not confirm an invalidation, so it may serve the old value. The client retries it.
+
+    Inside a database transaction, the commit raises it, after the rows are committed.
+    """
 
 
 class NamespaceEvictsError(PatternError):
@@ -52,6 +56,14 @@ class LockTimeoutError(PatternError, TimeoutError):
 
 class LeaseLostError(PatternError):
     """The lock or permit was not renewed in time, or its cluster was replaced. Another may hold it now."""
+
+
+def logged_error(error: BaseException) -> str:
+    """Returns an exception's class and the line that raised it. Its message may hold a key or a value."""
+    places = [
+        f" at {frame.f_code.co_filename}:{line}" for frame, line in traceback.walk_tb(error.__traceback__)
+    ]
+    return type(error).__name__ + "".join(places[-1:])
 
 
 @contextmanager

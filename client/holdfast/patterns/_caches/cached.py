@@ -39,6 +39,7 @@ from holdfast.patterns._loading.settings import (
 from holdfast.patterns._outages.callers import AnyClient, Caller, caller_of, check_client
 from holdfast.patterns._outages.invalidations import Scope
 from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S, is_outage
+from holdfast.patterns._transactions.failures import Failure
 from holdfast.patterns._values.codec import Codec
 
 K = TypeVar("K", bound=Key | tuple[Key, ...])
@@ -152,7 +153,7 @@ class Cached(Generic[K, V]):
         self._loader_of_one, self._loader_of_many = one or many or none, many or one or none
         self._filler = Filler(settings, self.counts)
         self._reader = Reader(settings, self.counts, self._filler)
-        self._writer = Writer(settings, self._filler)
+        self._writer = Writer(settings, self._filler, filter(None, (load, load_many, store)))
         transactions.observe()
 
     # ---- reading ----
@@ -345,7 +346,7 @@ class Cached(Generic[K, V]):
 
         If two processes set a key, the later call wins even if its value is older, so `invalidate` is safer
         after a database write. With `write_behind`, this also writes the row and raises the same errors as
-        `remove`.
+        `remove`. Without it, a key that a write-behind job stores raises InvalidError.
 
         Args:
             key: The key, without the cache's prefix.
@@ -424,7 +425,8 @@ class Cached(Generic[K, V]):
     async def invalidate(self, *keys: K) -> None:
         """Removes keys from the cache, and prevents loads in progress from storing them.
 
-        Inside a database transaction, the invalidation is repeated after the commit.
+        Inside a database transaction, the invalidation is repeated after the commit, and only the commit
+        raises InvalidationError.
 
         Raises:
             InvalidationError: The cluster did not confirm the invalidation. The client keeps retrying it.
@@ -445,7 +447,12 @@ class Cached(Generic[K, V]):
         return Scope(prefix, frozenset(map(self._settings.key_of, keys)))
 
     async def _invalidate(self, scope: Scope, arguments: Iterable[object] = ()) -> None:
-        await self._writer.invalidate(self._writing_caller(), scope, arguments)
+        try:
+            caller = self._writing_caller()
+        except InvalidationError as error:
+            transactions.report(Failure(error), arguments)
+            return
+        await self._writer.invalidate(caller, scope, arguments)
 
     def _writing_caller(self) -> Caller:
         try:

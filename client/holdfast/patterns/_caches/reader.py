@@ -19,7 +19,13 @@ from holdfast._shared.cached_values import ABSENT, CLAIM_MS
 from holdfast._shared.system import elapsed_ms
 from holdfast.errors import HoldfastError
 from holdfast.patterns import _transactions as transactions
-from holdfast.patterns._errors import CircuitOpenError, LoadError, LoadTimeoutError, NotStoredError
+from holdfast.patterns._errors import (
+    CircuitOpenError,
+    LoadError,
+    LoadTimeoutError,
+    NotStoredError,
+    logged_error,
+)
 from holdfast.patterns._loading import metrics, tags
 from holdfast.patterns._loading.entries import Entry, Fetched, Lookup, entry_of
 from holdfast.patterns._loading.filler import Filler
@@ -100,7 +106,8 @@ class Reader:
                 break
             left_s = wait_s - (elapsed_ms() - began_ms) / 1000
             if left_s <= 0 and limit_s is not None:
-                raise LoadTimeoutError(f"others have been loading {tickets[0].wanted.key!r} for too long")
+                name = self._settings.logged(tickets[0].wanted.key)
+                raise LoadTimeoutError(f"others have been loading {name} for too long")
             turn = self._turn(tickets, loader)
             turn.attempt, turn.is_overdue = attempt, left_s <= 0
             fetched |= await self._load_or_wait(
@@ -244,7 +251,9 @@ class Reader:
             tried = [(ticket.wanted.key, ticket.seen.revision) for ticket in tickets if ticket.seen]
             self._refreshing.update(key for key, _ in tried)
             task = self._filler.spawn(
-                caller, self._refresh(caller, tickets, loader), f"{tried[0][0]!r} stays stale"
+                caller,
+                self._refresh(caller, tickets, loader),
+                f"{self._settings.logged(tried[0][0])} stays stale",
             )
             task.add_done_callback(functools.partial(self._refreshed, caller.cluster, tried))
 
@@ -267,8 +276,9 @@ class Reader:
                 await self._filler.fill(caller, loads, turn, loader)
         except Exception as error:  # noqa: BLE001 - the function may raise anything
             is_expected = isinstance(error, (CircuitOpenError, HoldfastError, *self._settings.passes))
-            why = error if isinstance(error, LoadError) else f"its function raised {error!r}"
-            (log.debug if is_expected else log.warning)("%r was not refreshed: %s", first.wanted.key, why)
+            why = error if isinstance(error, LoadError) else f"its function raised {logged_error(error)}"
+            name = self._settings.logged(first.wanted.key)
+            (log.debug if is_expected else log.warning)("%s was not refreshed: %s", name, why)
         finally:
             if not turn.is_detached:
                 caller.soon(lambda: loads.end(turn))

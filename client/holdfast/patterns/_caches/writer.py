@@ -17,9 +17,9 @@ from holdfast.client import Client
 from holdfast.errors import HoldfastError, PermissionDeniedError, Reason, error
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._caches import switch
-from holdfast.patterns._caching import caching, is_stored
-from holdfast.patterns._errors import NotStoredError, StoreError, noted_on
-from holdfast.patterns._loading import loads, tags
+from holdfast.patterns._caching import caching, is_stored, why_not_stored
+from holdfast.patterns._errors import InvalidationError, NotStoredError, StoreError, logged_error, noted_on
+from holdfast.patterns._loading import tags
 from holdfast.patterns._loading.entries import Entry, Lookup, entry_of
 from holdfast.patterns._loading.filler import Filler
 from holdfast.patterns._loading.loader import (
@@ -36,7 +36,8 @@ from holdfast.patterns._loading.source import Source
 from holdfast.patterns._outages.callers import Caller, ThreadCaller, from_anywhere
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import Scope
-from holdfast.patterns._outages.shards import WaitPolicy, log
+from holdfast.patterns._outages.shards import WaitPolicy, logged_cache_key
+from holdfast.patterns._transactions.failures import Failure
 from holdfast.patterns._values import django_zone, unloaded
 from holdfast.patterns._values.codec import Codec
 
@@ -44,25 +45,31 @@ COMMIT_S: Final = 1.0  # a commit that was under way when its task was cancelled
 
 
 class Writer:
-    """The write path of one cache."""
+    """The write path of one cache. Its `functions` may lead to the caller's database connection."""
 
-    def __init__(self, settings: Settings, filler: Filler) -> None:
+    def __init__(self, settings: Settings, filler: Filler, functions: Iterable[object]) -> None:
         self._settings, self._filler = settings, filler
-        self._has_warned = False
+        self._functions = tuple(functions)
 
     async def invalidate(self, caller: Caller, scope: Scope, arguments: Iterable[object] = ()) -> None:
         """Deletes keys now, and again when the caller's transaction commits. Raises InvalidationError."""
         must_confirm = self._settings.confirms and not switch.is_off()
-        transactions.repeat_at_commit(scope.covers, partial(self._at_commit, caller, scope), arguments)
-        await caller.call(partial(self._begin, caller, scope, must_confirm))
+        repeat = partial(self._at_commit, caller, scope, must_confirm)
+        transactions.repeat_at_commit(scope.covers, repeat, arguments)
+        try:
+            await caller.call(partial(self._begin, caller, scope, must_confirm))
+        except InvalidationError as error:
+            failure = Failure(error, partial(caller.cluster.invalidations.is_pending, scope))
+            transactions.report(failure, (*arguments, *self._functions))
 
     def _begin(self, caller: Caller, scope: Scope, must_confirm: bool) -> asyncio.Future[int]:
         wait_policy = WaitPolicy.INSIST if must_confirm else WaitPolicy.NONE
         return caller.cluster.invalidations.invalidate(scope, self._settings.limit_s, wait_policy)
 
-    def _at_commit(self, caller: Caller, scope: Scope) -> Awaitable[None] | None:
+    def _at_commit(self, caller: Caller, scope: Scope, must_confirm: bool) -> Awaitable[None] | None:
         """Repeats an invalidation after a commit, which may run in any thread, not only the caller's."""
-        return from_anywhere(caller.cluster, partial(self._begin, caller, scope, False))
+        begin = partial(self._begin, caller, scope, must_confirm)
+        return from_anywhere(caller.cluster, begin, must_confirm=must_confirm)
 
     async def after_block(self, caller: Caller, scope: Scope, exc: BaseException | None) -> None:
         """Invalidates the scope's keys after a block of code has written to the database.
@@ -78,14 +85,14 @@ class Writer:
             await self.invalidate(caller, scope)
 
     async def set(self, caller: Caller, wanted: Lookup, value: Any, codec: Codec, ttl: Ttl) -> None:
-        """Stores a value, or invalidates the old one if that fails for any reason. Raises BadValueError."""
+        """Stores a value, or invalidates the old one if that fails for any reason.
+
+        Raises BadValueError, or InvalidError if write-behind stores the key.
+        """
         settings, cluster = self._settings, caller.cluster
         scope, is_stored = Scope(settings.prefix, frozenset([wanted.key])), False
-        if not self._has_warned and loads.may_be_stored(cluster, settings):
-            self._has_warned = True
-            log.warning(
-                "`set` of %r changes no row: for that, create the cache with `write_behind=True`", wanted.key
-            )
+        if _has_row(cluster, wanted.key):
+            raise self._changes_no_row(wanted.key)
         with transactions.view() as view:
             may_store = not (view.has_written or switch.is_off())
         try:
@@ -100,8 +107,17 @@ class Writer:
                 await caller.run(cluster.write(settings.prefix, wanted.key, put, settings.limit_s))
         finally:
             if not is_stored:
-                transactions.repeat_at_commit(scope.covers, partial(self._at_commit, caller, scope))
+                transactions.repeat_at_commit(scope.covers, partial(self._at_commit, caller, scope, False))
                 await caller.call(partial(self._begin, caller, scope, False))
+        if _has_row(cluster, wanted.key):  # the client has only now heard of the job
+            await caller.call(partial(self._begin, caller, scope, False))
+            raise self._changes_no_row(wanted.key)
+
+    def _changes_no_row(self, key: bytes) -> HoldfastError:
+        why = f"a write-behind job stores {self._settings.logged(key)}, and `set` would not reach its table"
+        return invalid(
+            "write_behind", f"must be True, because {why}. To drop a cached value, use `invalidate`"
+        )
 
     # ---- writing through ----
 
@@ -124,7 +140,8 @@ class Writer:
         """
         steps = asyncio.Semaphore(0)
         work = self._write_here(caller, source, key, store, steps.release)
-        task = self._filler.spawn(caller, work, f"{key!r} may stay outdated, as its store has not ended")
+        name = self._settings.logged(key)
+        task = self._filler.spawn(caller, work, f"{name} may stay outdated, as its store has not ended")
         for _ in range(2):  # it may end without a store
             task.add_done_callback(lambda _: steps.release())
         await steps.acquire()
@@ -133,7 +150,7 @@ class Writer:
                 await steps.acquire()
         except TimeoutError:
             raise StoreError(
-                f"the store of {key!r} took more than {seconds_text(self._settings.timeout_s or 0)}"
+                f"the store of {name} took more than {seconds_text(self._settings.timeout_s or 0)}"
             ) from None
         await asyncio.shield(task)
 
@@ -163,10 +180,10 @@ class Writer:
                 await self.after_block(caller, scope, exc)
             raise
         if not is_called:
-            message = (
-                f"the store of {key!r} was not called: it waited {seconds_text(slots.wait_s)} for others"
+            message = f"the store of {self._settings.logged(key)} was not called"
+            raise StoreError(
+                f"{message}: it waited {seconds_text(slots.wait_s)} for others, see `concurrency`"
             )
-            raise StoreError(f"{message}, see `concurrency`")
         await self.after_block(caller, scope, None)
 
     async def _call(self, caller: Caller, key: bytes, store: partial[Any]) -> Any:
@@ -177,7 +194,7 @@ class Writer:
             if inspect.isawaitable(result):
                 result = await (caller.call(lambda: result) if is_thread else result)
         except Exception as exc:
-            raise StoreError(f"the store of {key!r} raised {exc!r}") from exc
+            raise StoreError(f"the store of {self._settings.logged(key)} raised {logged_error(exc)}") from exc
         return result
 
     # ---- writing behind ----
@@ -211,6 +228,12 @@ class Writer:
     async def _load_in_time(self, caller: Caller, key: bytes, load: partial[Any]) -> Any:
         async with asyncio.timeout(self._settings.timeout_s):  # `wait_for` can swallow a cancellation
             return await self._call(caller, key, load)
+
+
+def _has_row(cluster: Cluster, key: bytes) -> bool:
+    """Returns whether the client has heard that write-behind stores this key."""
+    client = cluster.client
+    return key.startswith(client._backend.stored_prefixes(client.namespace) or ())
 
 
 async def prepare_behind(
@@ -258,7 +281,8 @@ async def write_behind(
         if wait:
             await client.changes.wait(key, revision)
     except HoldfastError as exc:  # this error would wrongly suggest that nothing has changed
-        raise NotStoredError(f"{key!r} is changed in the cluster, but not in the database: {exc}") from exc
+        message = f"{logged_cache_key(key)} is changed in the cluster, but not in the database"
+        raise NotStoredError(f"{message}: {why_not_stored(exc)}") from exc
 
 
 async def _check_stored(client: Client, key: bytes) -> None:
@@ -266,6 +290,7 @@ async def _check_stored(client: Client, key: bytes) -> None:
         return
     # This client may not have heard of a new consumer yet.
     if not any(each.stores and key.startswith(each.prefix) for each in await client.changes.list()):
-        message = f"nothing would store {key!r} of namespace {client.namespace}, so it is not changed"
+        name = logged_cache_key(key)
+        message = f"nothing would store {name} of namespace {client.namespace}, so it is not changed"
         advice = f"run `holdfast write-behind create -n {client.namespace}` first"
         raise error(Reason.UNKNOWN_CONSUMER, f"{message}: {advice}")

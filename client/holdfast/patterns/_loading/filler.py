@@ -78,7 +78,11 @@ class Filler:
         A thread cannot be stopped, so its load outlives the caller and its value is still stored.
         """
         key, turn.is_detached = turn.mine[0].wanted.key, True
-        task = self.spawn(caller, self._fill_here(caller, loads, turn, loader), f"{key!r} is not cached")
+        task = self.spawn(
+            caller,
+            self._fill_here(caller, loads, turn, loader),
+            f"{self._settings.logged(key)} is not cached",
+        )
         task.add_done_callback(lambda _: caller.soon(lambda: loads.end(turn)))
         try:
             await asyncio.wait([task], timeout=self._settings.timeout_s)
@@ -94,9 +98,8 @@ class Filler:
             raise late
 
     def _timeout_error(self, key: bytes) -> LoadTimeoutError:
-        return LoadTimeoutError(
-            f"the load of {key!r} took more than {seconds_text(self._settings.timeout_s or 0)}"
-        )
+        limit = seconds_text(self._settings.timeout_s or 0)
+        return LoadTimeoutError(f"the load of {self._settings.logged(key)} took more than {limit}")
 
     async def _fill_here(self, caller: Caller, loads: Loads, turn: Turn, loader: Loader) -> None:
         settings, began_ms = self._settings, elapsed_ms()

@@ -13,7 +13,7 @@ from holdfast._shared.cached_values import ABSENT
 from holdfast._shared.threads import in_new_thread
 from holdfast.keys import VALUE_BYTES_MAX
 from holdfast.patterns import _transactions as transactions
-from holdfast.patterns._errors import BadValueError, LoadError, LoadTimeoutError
+from holdfast.patterns._errors import BadValueError, LoadError, LoadTimeoutError, logged_error
 from holdfast.patterns._loading.entries import Entry, Lookup
 from holdfast.patterns._loading.settings import Settings, Ttl, fresh_ms
 from holdfast.patterns._outages.callers import Caller, ThreadCaller
@@ -109,8 +109,8 @@ async def call_in_thread(call: Callable[[], Any], cleanup: Callable[[], object] 
 def logged_cleanup() -> Iterator[None]:
     try:
         yield
-    except Exception:  # noqa: BLE001 - it must not hide the result
-        log.exception("`cleanup` has failed")
+    except Exception as error:  # noqa: BLE001 - it must not hide the result
+        log.error("`cleanup` has failed: %s", logged_error(error))
 
 
 class Loader(NamedTuple):
@@ -158,7 +158,7 @@ class Loader(NamedTuple):
             return None
         if isinstance(error, BadValueError | LoadTimeoutError):
             return error
-        wrapped = LoadError(f"the load of {key!r} raised {error!r}")
+        wrapped = LoadError(f"the load of {settings.logged(key)} raised {logged_error(error)}")
         wrapped.__cause__ = error
         return wrapped
 
@@ -166,7 +166,7 @@ class Loader(NamedTuple):
         if self.kind != "keys":
             return [result]
         if not isinstance(result, Mapping):
-            raise TypeError(
+            raise BadValueError(
                 f"`load_many` must return a dict from keys to values, not {type(result).__name__}"
             )
         by_key = {settings.key_of(name): value for name, value in result.items()}
@@ -212,7 +212,8 @@ class Packer:
         size = len(entry.packed())
         if size > VALUE_BYTES_MAX and not self._has_warned:
             self._has_warned = True
+            name = self._settings.logged(key)
             log.warning(
-                "%r is not cached: it has %d bytes, at most %d; cache its parts", key, size, VALUE_BYTES_MAX
+                "%s is not cached: it has %d bytes, at most %d; cache its parts", name, size, VALUE_BYTES_MAX
             )
         return size <= VALUE_BYTES_MAX

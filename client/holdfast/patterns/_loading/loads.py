@@ -37,7 +37,7 @@ from holdfast._shared.retry import is_unstored
 from holdfast._shared.system import elapsed_ms
 from holdfast._shared.text import seconds_text
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason
-from holdfast.patterns._caching import caching, is_stored
+from holdfast.patterns._caching import caching, is_stored, why_not_stored
 from holdfast.patterns._errors import LoadError, LoadTimeoutError, NotStoredError
 from holdfast.patterns._loading import markers, tags
 from holdfast.patterns._loading.settings import Settings
@@ -201,7 +201,8 @@ class Loads:
             await self._wait_until_stored(turn)
         is_bypassing = turn.mine[0].seen is None
         if turn.needs_slot and not await self.source.slots.acquire(turn, is_bypassing=is_bypassing):
-            message = f"the load of {key!r} waited {seconds_text(self.source.slots.wait_s)} for others"
+            waited = seconds_text(self.source.slots.wait_s)
+            message = f"the load of {self._settings.logged(key)} waited {waited} for others"
             raise LoadTimeoutError(f"{message}: see `concurrency`")
         self.source.admit(key)
         # With write-behind, the rows may lack any write made since `claimed_ms`.
@@ -345,7 +346,7 @@ class Loads:
     def _record_not_stored(self, turn: Turn, ticket: Ticket) -> None:
         self._counts["not_stored"] += turn.is_loaded
         if not turn.is_private and self._shards.is_down(ticket.wanted.key):
-            self.last_store_error = f"the shard of {ticket.wanted.key!r} does not answer"
+            self.last_store_error = f"the shard of {self._settings.logged(ticket.wanted.key)} does not answer"
 
     def _share_result(self, turn: Turn, ticket: Ticket, _: object = None) -> None:
         result = ticket.entry if turn.is_loaded else turn.shared_error
@@ -409,20 +410,24 @@ class Loads:
         self.last_store_error = error
         if error.reason is Reason.OUT_OF_SPACE and not self._is_full:
             self._is_full = True
-            log.warning("%r cannot be cached: %s", key, error)
+            log.warning("%s cannot be cached: %s", self._settings.logged(key), error)
 
     # ---- writes that continue if their caller leaves ----
 
     def _start(self, write: Coroutine[Any, Any, None], ticket: Ticket) -> asyncio.Task[None]:
         task = self._shards.start(write)
-        self._client._home.finish_before_close(task, f"{ticket.wanted.key!r} is not cached")
+        self._client._home.finish_before_close(
+            task, f"{self._settings.logged(ticket.wanted.key)} is not cached"
+        )
         return task
 
     async def _wait_for(self, writes: dict[Ticket, asyncio.Task[None]]) -> None:
         """Waits until each write has finished or its shard counts as down."""
         for ticket, task in writes.items():
             if not await self._shards.wait(ticket.wanted.key, task, self._settings.limit_s, is_write=True):
-                self.last_store_error = f"the shard of {ticket.wanted.key!r} does not answer"
+                self.last_store_error = (
+                    f"the shard of {self._settings.logged(ticket.wanted.key)} does not answer"
+                )
 
 
 def may_be_stored(cluster: Cluster, settings: Settings) -> bool:
@@ -454,7 +459,7 @@ async def wait_until_stored(
 
 async def _wait(cluster: Cluster, key: bytes, settings: Settings, is_refresh: bool) -> None:
     client = cluster.client
-    unknown = f"{key!r} is not loaded, as its row may lack a write"
+    unknown = f"{settings.logged(key)} is not loaded, as its row may lack a write"
     if not cluster.shards.may_return_soon(key):
         raise NotStoredError(f"{unknown}: its shard does not answer")
     try:
@@ -466,4 +471,4 @@ async def _wait(cluster: Cluster, key: bytes, settings: Settings, is_refresh: bo
         # A refresh could cache the row just after an operator has had the write tried again.
         is_final = error.reason is Reason.NOT_STORED and not is_refresh
         if not (is_final or error.reason is Reason.UNKNOWN_CONSUMER):
-            raise NotStoredError(f"{unknown}: {error}") from error
+            raise NotStoredError(f"{unknown}: {why_not_stored(error)}") from error

@@ -9,12 +9,13 @@ from datetime import timedelta
 from typing import Any, Final, TypedDict
 
 from holdfast._shared.cached_values import CLAIM_MS, PREFIX_BYTES_MAX, stored_key
+from holdfast._shared.logged_keys import logged_key
 from holdfast._shared.protocol.argument_types import flag, invalid, real, wrong_type
 from holdfast._shared.protocol.arguments import BOUND_MS_MAX, TTL_MS_MAX, TTL_MS_MIN
 from holdfast._shared.row_json import joined_key
 from holdfast.keys import KEY_BYTES_MAX
 from holdfast.patterns._arguments import Key, Seconds, count, duration_ms, key_bytes, name_of
-from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S
+from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S, record_prefix
 
 Ttl = Seconds | None | Callable[[Any], Seconds | None]
 Tags = Callable[..., Iterable[Key]]
@@ -94,6 +95,7 @@ class Settings:
     ) -> None:
         self.write_behind = flag(write_behind, "write_behind")
         self.prefix = name_of(prefix, "prefix")
+        record_prefix(self.prefix)
         self.ttl_of = ttl if callable(ttl) else None
         self.ttl_ms = (
             FOR_EVER_MS if ttl is None or callable(ttl) or ttl == math.inf else duration_ms(ttl, "ttl")
@@ -123,6 +125,10 @@ class Settings:
         for field, function in (("tags", self.tags), ("cleanup", self.cleanup)):
             if function is not None and not callable(function):
                 raise wrong_type(field, "a function", function)
+
+    def logged(self, key: bytes) -> str:
+        """Returns how logs and error messages name a key of this cache."""
+        return logged_key(key, self.prefix)
 
     def key_of(self, key: object) -> bytes:
         """Returns the full key in the cluster."""

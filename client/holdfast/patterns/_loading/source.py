@@ -8,7 +8,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable
 from typing import Final
 
-from holdfast.patterns._errors import CircuitOpenError
+from holdfast.patterns._errors import CircuitOpenError, logged_error
 from holdfast.patterns._loading.settings import WAIT_S, Settings
 
 BYPASSING_MAX: Final = 32
@@ -83,7 +83,7 @@ class Source:
 
     def __init__(self, clock_ms: Callable[[], float], settings: Settings) -> None:
         self.slots = Slots(settings)
-        self._clock_ms = clock_ms
+        self._clock_ms, self._settings = clock_ms, settings
         self._failures_max = settings.breaker_failures
         self._pause_ms = settings.breaker_pause_ms
         self._failed: Counter[bytes] = Counter()
@@ -100,8 +100,9 @@ class Source:
             left_s += self._pause_ms / 2000  # or one bad key could take every probe
         if left_s <= 0 or not self._is_open(key):
             return None
+        name = self._settings.logged(key)
         return CircuitOpenError(
-            f"{key!r} is not loaded for another {left_s:.1f} s; the last failure: {self._last}"
+            f"{name} is not loaded for another {left_s:.1f} s; the last failure: {self._last}"
         )
 
     def admit(self, key: bytes) -> None:
@@ -118,4 +119,4 @@ class Source:
         if not self._is_open(key):
             self._failed[key] += 1
             self._probe_at = self._clock_ms() + self._pause_ms
-        self._last = repr(error)
+        self._last = logged_error(error)

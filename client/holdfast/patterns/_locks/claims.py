@@ -17,6 +17,7 @@ from typing import NamedTuple
 from holdfast._process.home_loop import CLOSED
 from holdfast._session.binding import Binding
 from holdfast._shared import system
+from holdfast._shared.logged_keys import logged_key
 from holdfast._shared.text import seconds_text
 from holdfast.client import Client
 from holdfast.errors import (
@@ -74,10 +75,10 @@ class Claim:
         `is_leaving` returns whether `end` will follow soon, in which case a closing client waits for the
         release.
         """
-        client, name = self._client, self._permits.name
+        client, name = self._client, logged_key(self._permits.name)
         client._home.finish_before_close(
             self._released,
-            f"{name!r} may stay taken until its ttl ends",
+            f"{name} may stay taken until its ttl ends",
             only_if=lambda: (self._has_ended or is_leaving()) and not self._loop.is_closed(),
         )
         await check_never_evicts(client)
@@ -93,9 +94,7 @@ class Claim:
                     raise
             await asyncio.sleep(pause)
         holder = (readings[0].value or b"others").decode(errors="replace")[:100]
-        raise LockTimeoutError(
-            f"{name!r} was not free within {seconds_text(wait_s)}; it is held by {holder!r}"
-        )
+        raise LockTimeoutError(f"{name} was not free within {seconds_text(wait_s)}; it is held by {holder!r}")
 
     async def _acquire_one(self, readings: list[Reading], binding: Binding) -> Lease | None:
         client, (_, keys, ttl_ms, is_renewed) = self._client, self._permits

@@ -19,6 +19,7 @@ from typing import Final
 from holdfast._session.binding import Binding, Fence
 from holdfast._shared import system
 from holdfast._shared.following import Origin
+from holdfast._shared.logged_keys import logged_key
 from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast.client import Client
 from holdfast.errors import HoldfastError, Reason, error
@@ -106,7 +107,8 @@ class Lease:
     def check(self) -> None:
         """Raises LeaseLostError unless the lease is held."""
         if not self.is_held:
-            raise LeaseLostError(f"the lock lease of {self._key!r} has ended: another holder may be at work")
+            name = logged_key(self._key)
+            raise LeaseLostError(f"the lock lease of {name} has ended: another holder may be at work")
 
     def _left_s(self) -> float:
         return (self._until_ms - self._client._backend.clock_ms()) / 1000

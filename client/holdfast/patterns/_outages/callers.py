@@ -25,6 +25,7 @@ from holdfast._shared.system import elapsed_ms
 from holdfast.blocking import BlockingClient
 from holdfast.client import Client
 from holdfast.errors import ClientUnusableError, HoldfastError, Reason
+from holdfast.patterns._errors import InvalidationError
 from holdfast.patterns._outages.cluster import Cluster, if_current
 from holdfast.patterns._outages.shards import log
 from holdfast.types import Reading
@@ -172,33 +173,45 @@ def _suspended(call: Callable[[], Any]) -> Generator[Any, Any, Any]:
     return (yield call)
 
 
-def from_anywhere(cluster: Cluster, step: Callable[[], Awaitable[object]]) -> Awaitable[None] | None:
-    """Calls `step` on the client's event loop from any thread or task, and logs any HoldfastError.
+def from_anywhere(
+    cluster: Cluster, step: Callable[[], Awaitable[object]], *, must_confirm: bool = False
+) -> Awaitable[None] | None:
+    """Calls `step`, which invalidates keys, on the client's event loop from any thread or task.
 
     A plain thread waits for its result. Otherwise the function has been called when this returns, and the
-    result may be awaited.
+    result may be awaited. With `must_confirm`, a failure raises InvalidationError, and else it is logged.
     """
     loop, here, has_begun = cluster.client._home.loop, running_loop(), threading.Event()
 
-    async def logged(pending: Awaitable[object] | None) -> None:
+    def fail(why: object) -> None:
+        message = f"an invalidation has failed: {why}"
+        if must_confirm:
+            raise InvalidationError(message)
+        log.warning("%s", message)
+
+    async def finished(pending: Awaitable[object] | None) -> None:
         try:
             pending = pending or step()
             has_begun.set()
             await pending
         except HoldfastError as error:
-            log.warning("an invalidation has failed: %s", error)
+            fail(error)
 
     if loop is None or loop.is_closed():
-        log.warning("an invalidation has failed: %s", CLOSED)
+        fail(CLOSED)
         return None
     if here is loop:
-        return asyncio.shield(cluster.shards.start(logged(step())))
-    done = asyncio.run_coroutine_threadsafe(logged(None), loop)
-    if here is None:
-        concurrent.futures.wait([done], cluster.client.timeout_s)
-        return None
-    has_begun.wait(cluster.client.timeout_s)
-    return asyncio.shield(asyncio.wrap_future(done))
+        return asyncio.shield(cluster.shards.start(finished(step())))
+    done = asyncio.run_coroutine_threadsafe(finished(None), loop)
+    if here is not None:
+        has_begun.wait(cluster.client.timeout_s)
+        return asyncio.shield(asyncio.wrap_future(done))
+    concurrent.futures.wait([done], cluster.client.timeout_s)
+    if done.done() and not done.cancelled():
+        done.result()
+    else:
+        fail("the cluster has not confirmed it yet, so old values may still be cached")
+    return None
 
 
 def check_client(given: object, *, blocks: bool) -> None:

@@ -14,7 +14,7 @@ from holdfast._shared.system import elapsed_ms
 from holdfast.client import Client
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason, SomeFailedError
 from holdfast.patterns._outages.invalidations import Invalidations, Scope
-from holdfast.patterns._outages.shards import PAUSE_S, Shards, WaitPolicy, is_outage, log
+from holdfast.patterns._outages.shards import PAUSE_S, Shards, WaitPolicy, is_outage, log, logged_cache_key
 from holdfast.types import Level, Reading
 
 T = TypeVar("T")
@@ -205,7 +205,7 @@ class Cluster:
 
         Unlike an outage, a limit produces no other warning.
         """
-        log.info("%r is not cached: %s", key, error)
+        log.info("%s is not cached: %s", logged_cache_key(key), error)
         if _names_limit(error):
             self._warn_of_limit("the cache refuses writes", error)
 

@@ -15,10 +15,19 @@ from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Coroutine, Iterable
 from typing import Any, Final, NamedTuple
 
+from holdfast._shared.logged_keys import logged_key
 from holdfast.client import Client
 from holdfast.errors import ClientUnusableError, HoldfastError, Reason
 from holdfast.patterns._errors import InvalidationError
-from holdfast.patterns._outages.shards import PAUSE_S, PROBE_S, Shards, WaitPolicy, is_outage, log
+from holdfast.patterns._outages.shards import (
+    PAUSE_S,
+    PROBE_S,
+    Shards,
+    WaitPolicy,
+    is_outage,
+    log,
+    logged_cache_key,
+)
 
 KEPT_MAX: Final = 100_000  # keys; beyond that their whole prefix is invalidated
 AT_ONCE: Final = 1000
@@ -36,8 +45,10 @@ class Scope(NamedTuple):
 
     def __str__(self) -> str:
         if self.keys is None:
-            return f"the keys at {self.prefix!r}"
-        return repr(min(self.keys)) if len(self.keys) == 1 else f"{len(self.keys)} keys at {self.prefix!r}"
+            return f"the keys at {logged_cache_key(self.prefix)}"  # a pattern makes a prefix of part of a key
+        if len(self.keys) == 1:
+            return logged_key(min(self.keys), self.prefix)
+        return f"{len(self.keys)} keys at {self.prefix!r}"
 
 
 _Batch = dict[bytes, int]
@@ -62,6 +73,10 @@ class Invalidations:
         if key in self._unsettled or key in self._keys:
             return True
         return bool(self._ranges and key.startswith(tuple(self._ranges)))
+
+    def is_pending(self, scope: Scope) -> bool:
+        """Returns whether an invalidation of the scope is still unconfirmed. Any thread may call this."""
+        return scope.prefix in self._ranges if scope.keys is None else any(map(self.covers, scope.keys))
 
     def is_repeated(self, key: bytes) -> bool:
         """Returns whether a failed invalidation in the key's shard, or of a range, is being retried."""

@@ -23,6 +23,7 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
+from holdfast._shared.logged_keys import logged_key
 from holdfast._shared.retry import is_rate_limited
 from holdfast._shared.system import elapsed_ms
 from holdfast._shared.text import seconds_text
@@ -48,6 +49,20 @@ HEAD_START_S: Final = 0.5
 _MISTAKES: Final = frozenset(
     {Reason.INVALID, Reason.UNKNOWN_NAMESPACE, Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED}
 )
+PREFIXES_MAX: Final = 1000
+
+_prefixes: set[bytes] = set()  # those of the process's caches
+
+
+def record_prefix(prefix: bytes) -> None:
+    if len(_prefixes) < PREFIXES_MAX:
+        _prefixes.add(prefix)
+
+
+def logged_cache_key(key: bytes) -> str:
+    """Returns how logs name a key, for code that does not know which cache the key belongs to."""
+    prefixes = filter(key.startswith, tuple(_prefixes))
+    return logged_key(key, max(prefixes, key=len, default=None))
 
 
 def is_outage(error: HoldfastError) -> bool:
@@ -272,7 +287,8 @@ class Shards:
         if group in self.down:
             return
         if not self.down:
-            log.warning("the cache does not answer for %r (%s); it is bypassed until it does", key, why)
+            name = logged_cache_key(key)
+            log.warning("the cache does not answer for %s (%s); it is bypassed until it does", name, why)
         self._recent = 1 + self._recent * (now_ms < self._recent_until_ms)
         self._recent_until_ms = now_ms + RECENT_MS
         probe = self.start_background(

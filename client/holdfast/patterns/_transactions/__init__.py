@@ -18,7 +18,10 @@ from types import ModuleType
 
 from holdfast._process import fork_guard
 from holdfast._shared.system import elapsed_ms
-from holdfast.patterns._transactions import records, search
+from holdfast.patterns._errors import logged_error
+from holdfast.patterns._transactions import records, search, unconfirmed
+from holdfast.patterns._transactions.drivers import DriverConnection
+from holdfast.patterns._transactions.failures import Failure
 from holdfast.patterns._transactions.records import Invalidation, Reader, Record, View, leave, log
 
 __all__ = [
@@ -29,6 +32,7 @@ __all__ = [
     "leave",
     "observe",
     "repeat_at_commit",
+    "report",
     "shares_connection",
     "tenant",
     "view",
@@ -120,8 +124,8 @@ def end_thread() -> None:
     for library in _installed.keys() & {"sqlalchemy.orm", "django.db"}:
         try:
             _installed[library].end_thread()
-        except Exception:  # noqa: BLE001 - logged
-            log.exception("The connections of %s could not be closed after a load", library)
+        except Exception as error:  # noqa: BLE001 - logged
+            log.error("The connections of %s were not closed after a load: %s", library, logged_error(error))
 
 
 def repeat_at_commit(
@@ -137,6 +141,22 @@ def repeat_at_commit(
     if _installed:
         reachable = [each for each in _search(arguments)[0] if isinstance(each, Record)]
         records.remember(Invalidation(covers, invalidate, elapsed_ms()), reachable)
+
+
+def report(failure: Failure, arguments: Iterable[object] = ()) -> None:
+    """Raises the error of an unconfirmed invalidation, unless that would roll back the caller's transaction.
+
+    The commit raises it then. A plain driver's commit has no hook, so there it is only logged.
+    """
+    readers = _search(arguments)[0]
+    for reader in readers:
+        if isinstance(reader, Record):
+            records.use(reader)
+    if unconfirmed.postpone(failure):
+        return
+    if not any(isinstance(each, DriverConnection) and each.is_at_stake for each in readers):
+        raise failure.error
+    log.warning("%s. To get this as an error, invalidate after the commit", failure.error)
 
 
 def invalidated(key: bytes, arguments: Iterable[object] = ()) -> bool:

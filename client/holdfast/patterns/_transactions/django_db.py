@@ -7,6 +7,7 @@ savepoint, and is counted by users' tests.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import weakref
 from collections.abc import Callable
@@ -19,21 +20,30 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.utils import CursorWrapper
 from django.utils.connection import ConnectionProxy
 
-from holdfast.patterns._transactions import search
+from holdfast.patterns._transactions import search, unconfirmed
 from holdfast.patterns._transactions.records import Transaction, use
 from holdfast.patterns._transactions.statements import Kind, chooses_tenant, kind_of, savepoint_of
 
 _open: weakref.WeakKeyDictionary[Any, Transaction] = weakref.WeakKeyDictionary()
 _with_tenant: weakref.WeakSet[Any] = weakref.WeakSet()
+_sees_statements = False
 
 
-def install() -> None:
+@functools.cache
+def follow_commits() -> None:
+    """Installs only the hooks for the beginning and end of a transaction, which cost a query nothing."""
     _wrap(BaseDatabaseWrapper, "commit", _commit)
     _wrap(BaseDatabaseWrapper, "rollback", _rollback)
     _wrap(BaseDatabaseWrapper, "close", _close)
     _wrap(BaseDatabaseWrapper, "set_autocommit", _set_autocommit)
+
+
+def install() -> None:
+    global _sees_statements  # noqa: PLW0603 - the hooks are those of the process
+    follow_commits()
     for name in ("execute", "executemany", "callproc"):
         _wrap(CursorWrapper, name, _execute)
+    _sees_statements = True
     search.recognize("django.BaseDatabaseWrapper", _readers)
     search.recognize("django.CursorWrapper", lambda cursor: _readers(_db_of(cursor)))
 
@@ -88,10 +98,14 @@ def _is_manual(db: Any) -> bool:
     return db.connection is not None and not db.autocommit
 
 
+def _is_atomic(db: Any) -> bool:
+    return bool(db.in_atomic_block)
+
+
 def _transaction_of(db: Any) -> Transaction | None:
     transaction = _open.get(db)
     if transaction is None and _is_manual(db):
-        transaction = _open[db] = Transaction(db, is_new=False)
+        transaction = _open[db] = Transaction(db, _is_atomic, is_new=False)
     return transaction
 
 
@@ -102,18 +116,26 @@ def _readers(db: Any) -> tuple[Transaction, ...]:
 
 def _begin(db: Any) -> None:
     if db not in _open:
-        _open[db] = Transaction(db, is_new=True)
+        _open[db] = Transaction(db, _is_atomic, is_new=_sees_statements)
     use(_open[db])
 
 
 def _end(db: Any, *, may_be_committed: bool, is_committed: bool = False) -> None:
-    if transaction := _open.pop(db, None):
-        transaction.is_committed = is_committed
-        if may_be_committed:
-            transaction.repeat_invalidations()
-        transaction.end(is_committed=is_committed, may_be_committed=may_be_committed)
-    if _is_manual(db) and not db.closed_in_transaction:
-        _begin(db)
+    """Ends the connection's transaction. After a commit, it may raise InvalidationError.
+
+    `atomic` then still turns autocommit on, which runs the `on_commit` callbacks.
+    """
+    try:
+        if transaction := _open.pop(db, None):
+            transaction.is_committed = is_committed
+            with unconfirmed.raising() if may_be_committed else contextlib.nullcontext():
+                if may_be_committed:
+                    unconfirmed.log_failures(transaction.repeat_invalidations())
+                transaction.end(is_committed=is_committed, may_be_committed=may_be_committed)
+                unconfirmed.pass_on(transaction.failures)
+    finally:
+        if _is_manual(db) and not db.closed_in_transaction:
+            _begin(db)
 
 
 def _execute(method: Callable[..., Any], cursor: Any, *args: Any, **kwargs: Any) -> Any:
@@ -143,7 +165,7 @@ def _commit(method: Callable[..., None], db: Any) -> None:
         method(db)
     except BaseException:
         # It may have taken effect, or the transaction may continue. Django's next call tells.
-        transaction.repeat_invalidations()
+        unconfirmed.log_failures(transaction.repeat_invalidations())
         raise
     _end(db, may_be_committed=True, is_committed=True)
 
@@ -162,8 +184,11 @@ def _close(method: Callable[..., None], db: Any) -> None:
 
 
 def _set_autocommit(method: Callable[..., None], db: Any, *args: Any, **kwargs: Any) -> None:
-    method(db, *args, **kwargs)
-    if db.autocommit:
-        _end(db, may_be_committed=True)  # SQLite and MySQL commit here
-    else:
+    with unconfirmed.raising():  # the `on_commit` callbacks run here, and one that raises skips the others
+        try:
+            method(db, *args, **kwargs)
+        finally:
+            if db.autocommit:
+                _end(db, may_be_committed=True)  # SQLite and MySQL commit here
+    if not db.autocommit:
         _begin(db)

@@ -15,9 +15,11 @@ import weakref
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Any, Protocol
 
 from holdfast._shared.system import elapsed_ms
+from holdfast.patterns._errors import InvalidationError, logged_error
+from holdfast.patterns._transactions.failures import Failure, Failures
 from holdfast.patterns._transactions.statements import Kind
 
 INVALIDATIONS_MAX = 100_000  # per transaction; further invalidations are not repeated
@@ -35,7 +37,10 @@ def warn_once(message: str) -> None:
 
 @dataclass(frozen=True, eq=False)
 class Invalidation:
-    """One call of `invalidate`, to be repeated after the commit."""
+    """One call of `invalidate`, to be repeated after the commit.
+
+    `repeat` and its result may raise InvalidationError.
+    """
 
     covers: Callable[[bytes], bool]
     repeat: Callable[[], Awaitable[None] | None]
@@ -58,12 +63,14 @@ class Record:
     Attributes:
         began_ms: When the transaction began, or minus infinity if that was before the hooks were installed.
         related: The records that are used whenever this one is, such as a session and its connections.
+        failures: The unconfirmed invalidations to report when the transaction ends.
     """
 
     def __init__(self, began_ms: float) -> None:
         self.began_ms = began_ms
         self.related: tuple[Record, ...] = ()
         self.invalidations: dict[Invalidation, None] = {}  # an ordered set
+        self.failures = Failures()
 
     @property
     def is_open(self) -> bool:
@@ -75,6 +82,11 @@ class Record:
 
     @property
     def has_written(self) -> bool:
+        raise NotImplementedError
+
+    @property
+    def is_at_stake(self) -> bool:
+        """Whether an exception would roll back a write, or a block that the application has begun."""
         raise NotImplementedError
 
     @property
@@ -107,13 +119,17 @@ class Record:
         for invalidation in list(self.invalidations):
             try:
                 under_way.append(invalidation.repeat())
-            except Exception:
-                log.exception("An invalidation could not be repeated after the commit")
+            except InvalidationError as error:
+                self.failures.add(Failure(error))
+            except Exception as error:  # noqa: BLE001 - logged
+                log.warning("An invalidation could not be repeated after the commit: %s", logged_error(error))
         return [each for each in under_way if each is not None]
 
 
 class Transaction(Record):
     """One transaction of a connection. Views may still read it after it has ended.
+
+    `is_in_block` returns whether the connection is inside a `with` block that commits at its end.
 
     Attributes:
         undone_ms: When the transaction last rolled back to a savepoint after a write.
@@ -121,9 +137,12 @@ class Transaction(Record):
             repeated.
     """
 
-    def __init__(self, connection: object, *, is_new: bool) -> None:
+    def __init__(
+        self, connection: object, is_in_block: Callable[[Any], bool] = lambda _: False, *, is_new: bool
+    ) -> None:
         super().__init__(elapsed_ms() if is_new else -math.inf)
         self._connection: weakref.ref[object] | None = weakref.ref(connection)
+        self._is_in_block = is_in_block
         self._since_ms = math.inf if is_new else -math.inf
         self._has_written = not is_new
         self.undone_ms = -math.inf
@@ -144,6 +163,11 @@ class Transaction(Record):
     def has_written(self) -> bool:
         return self._has_written
 
+    @property
+    def is_at_stake(self) -> bool:
+        connection = self._connection and self._connection()
+        return connection is not None and (self._has_written or self._is_in_block(connection))
+
     def at_rollback(self, undo: Callable[[], object]) -> None:
         """Registers `undo` to run on a rollback, including one to a savepoint that already exists."""
         if len(self._undos) < INVALIDATIONS_MAX:
@@ -159,8 +183,8 @@ class Transaction(Record):
         for undo in undos:
             try:
                 undo()
-            except Exception:
-                log.exception("A cached value could not be removed after the rollback")
+            except Exception as error:  # noqa: BLE001 - logged
+                log.warning("A cached value could not be removed after the rollback: %s", logged_error(error))
 
     def will_run(self, kind: Kind, savepoint: str = "") -> None:
         """Updates the transaction's state for an SQL statement that is about to run.

@@ -13,7 +13,9 @@ from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine, RootTransaction
 from sqlalchemy.util import await_only
 
-from holdfast.patterns._transactions import search
+from holdfast.patterns._errors import InvalidationError
+from holdfast.patterns._transactions import search, unconfirmed
+from holdfast.patterns._transactions.failures import Failure
 from holdfast.patterns._transactions.records import Record, Transaction, use
 from holdfast.patterns._transactions.statements import Kind, kind_of
 
@@ -24,6 +26,8 @@ def install() -> None:
     for name in ("rollback", "rollback_twophase"):
         event.listen(Engine, name, _on_rollback)
     _wrap_commit()
+    raise_after(RootTransaction, "commit")
+    _wrap_exit()
     event.listen(Engine, "before_cursor_execute", _on_statement)
     for name in ("begin", "begin_twophase"):
         event.listen(Engine, name, _on_begin)
@@ -36,7 +40,8 @@ def transaction_of(connection: Connection) -> Transaction | None:
     transaction = _open.get(connection)
     if transaction is None and not _is_autocommit(connection):
         # `in_transaction` is still false while the listeners of "begin" run.
-        transaction = _open[connection] = Transaction(connection, is_new=not connection.in_transaction())
+        is_new = not connection.in_transaction()
+        transaction = _open[connection] = Transaction(connection, _is_in_block, is_new=is_new)
     return transaction
 
 
@@ -44,6 +49,10 @@ def _is_autocommit(connection: Connection) -> bool:
     # The public `get_isolation_level` runs a query, and does not tell of AUTOCOMMIT.
     ask = getattr(connection, "_is_autocommit_isolation", None)
     return ask is not None and bool(ask())
+
+
+def _is_in_block(connection: Connection) -> bool:
+    return getattr(connection, "_trans_context_manager", None) is not None  # it has no public form
 
 
 def _readers(connection: Connection | None) -> tuple[Record, ...]:
@@ -59,7 +68,7 @@ def _on_begin(connection: Connection, *_: object) -> None:
 def _on_statement(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
     kind, transaction = kind_of(statement), transaction_of(connection)
     if transaction is None and kind is Kind.BEGIN:
-        transaction = _open[connection] = Transaction(connection, is_new=True)
+        transaction = _open[connection] = Transaction(connection, _is_in_block, is_new=True)
     if transaction:
         transaction.will_run(kind)
 
@@ -67,6 +76,12 @@ def _on_statement(connection: Connection, _cursor: object, statement: str, *_: o
 def _on_rollback(connection: Connection, *_: object) -> None:
     if transaction := _open.pop(connection, None):
         transaction.end()
+        unconfirmed.pass_on(transaction.failures)
+
+
+def raise_after(owner: type, name: str) -> None:
+    """Wraps a method that commits, so that it raises InvalidationError only when it has finished."""
+    setattr(owner, name, unconfirmed.raising()(getattr(owner, name)))
 
 
 def _wrap_commit() -> None:
@@ -88,17 +103,39 @@ def _wrap_commit() -> None:
             _open.pop(root.connection, None)
             under_way = transaction.repeat_invalidations()
             transaction.end(is_committed=is_committed)
-        wait_for(under_way)
+            wait_for(transaction, under_way)
 
     RootTransaction.commit = commit_and_invalidate  # type: ignore[method-assign,assignment]
 
 
-def wait_for(under_way: list[Awaitable[Any]]) -> None:
-    """Waits for invalidations if SQLAlchemy was called with `await`. Otherwise they end by themselves."""
+def _wrap_exit() -> None:
+    """Wraps the end of a `with` block, which would answer an error of `commit` with a rollback."""
+    leave = RootTransaction.__exit__
 
-    async def wait() -> None:
-        await asyncio.shield(asyncio.gather(*under_way, return_exceptions=True))
+    @functools.wraps(leave)
+    def leave_and_raise(root: RootTransaction, kind: Any, *details: Any) -> None:
+        with unconfirmed.raising() if kind is None else contextlib.nullcontext():
+            leave(root, kind, *details)
 
+    RootTransaction.__exit__ = leave_and_raise  # type: ignore[method-assign,assignment]
+
+
+def wait_for(record: Record, under_way: list[Awaitable[Any]]) -> None:
+    """Waits for a record's invalidations if SQLAlchemy was called with `await`, and passes its failures on.
+
+    Without `await`, the invalidations end by themselves.
+    """
+
+    async def wait() -> list[object]:
+        return await asyncio.shield(asyncio.gather(*under_way, return_exceptions=True))
+
+    outcomes: list[object] = []
     if under_way:
         with contextlib.closing(wait()) as waiting, contextlib.suppress(Exception):
-            await_only(waiting)
+            outcomes = await_only(waiting)
+    if not outcomes:
+        unconfirmed.log_failures(under_way)
+    for outcome in outcomes:
+        if isinstance(outcome, InvalidationError):
+            record.failures.add(Failure(outcome))
+    unconfirmed.pass_on(record.failures)

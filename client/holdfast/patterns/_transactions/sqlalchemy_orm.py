@@ -9,12 +9,12 @@ from typing import Any
 
 from sqlalchemy import event
 from sqlalchemy.engine import Connection
-from sqlalchemy.orm import Session, SessionTransaction
+from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 
 from holdfast._shared.system import elapsed_ms
 from holdfast.patterns._transactions import search
 from holdfast.patterns._transactions.records import Record, use
-from holdfast.patterns._transactions.sqlalchemy_core import transaction_of, wait_for
+from holdfast.patterns._transactions.sqlalchemy_core import raise_after, transaction_of, wait_for
 
 
 class _SessionRecord(Record):
@@ -52,11 +52,24 @@ class _SessionRecord(Record):
         is_changed = session.identity_map.check_modified() or session.new or session.deleted
         return bool(is_changed) or self.began_ms == -math.inf
 
+    @property
+    def is_at_stake(self) -> bool:
+        """False if the session has begun a transaction by itself and only read, as it does after a commit.
+
+        Such a transaction usually ends without a commit, so an error that waited for one would be lost.
+        """
+        session = self._session()
+        transaction = session.get_transaction() if session is not None else None
+        if transaction is None:
+            return False
+        return transaction.origin is not SessionTransactionOrigin.AUTOBEGIN or self.has_written
+
 
 _records: weakref.WeakKeyDictionary[Session, _SessionRecord] = weakref.WeakKeyDictionary()
 
 
 def install() -> None:
+    raise_after(SessionTransaction, "commit")
     event.listen(Session, "after_transaction_end", _on_end)
     event.listen(Session, "after_begin", _on_connection)
     event.listen(Session, "after_transaction_create", _on_begin)
@@ -130,4 +143,4 @@ def _on_end(session: Session, transaction: SessionTransaction) -> None:
         under_way = [] if record.related else record.repeat_invalidations()
         record.related = ()
         record.drop_invalidations()
-        wait_for(under_way)
+        wait_for(record, under_way)

@@ -153,6 +153,11 @@ def test_large_and_unreadable_values_are_no_errors(site, cache):
     assert cache.get_or_set("broken", lambda: "new") == "new"
 
 
+def test_get_many_answers_each_spelling_of_a_key(cache):
+    cache.set(1, "one")
+    assert cache.get_many([1, "1"]) == {1: "one", "1": "one"}
+
+
 def test_patterns_and_locks_as_in_django_redis(site, cache):
     """In an outage a pattern drops the keys that begin as it does."""
     cache.set_many({"user:1:a": 1, "user:1:b": 1, "user:2:a": 1, "other": 1})
@@ -161,7 +166,8 @@ def test_patterns_and_locks_as_in_django_redis(site, cache):
         assert list(cache.iter_keys("*")) == ["other", "user:1:b"]
         assert lease.is_held
     site.goes_down()
-    cache.delete_pattern("user:*:b")
+    with pytest.raises(InvalidationError):
+        cache.delete_pattern("user:*:b")
     site.returns()
     assert cache.keys("*") == ["other"]
 
@@ -196,7 +202,7 @@ def test_aliases_and_threads_share_a_client():
 
 
 def test_an_outage_leaves_no_old_value_and_keeps_counters(site, cache):
-    """Nothing raises but `incr`, and nobody gets a lock."""
+    """Nothing raises but `incr` and deletes, and nobody gets a lock."""
     cache.set_many({"set": "old", "deleted": "old", "counter": 5, "lock": 1})
     site.goes_down()
 
@@ -205,12 +211,12 @@ def test_an_outage_leaves_no_old_value_and_keeps_counters(site, cache):
         1,
         2,
     )
-    assert (cache.set_many({"set": "new"}), cache.delete("deleted")) == (["set"], False)
+    assert cache.set_many({"set": "new"}) == ["set"]
     assert (cache.add("lock", 2), cache.add("free", 2), cache.touch("counter")) == (False, False, False)
     with pytest.raises(ValueError, match="does not answer"):
         cache.incr("counter")
     with pytest.raises(InvalidationError):
-        site.cache({"CONFIRM_DELETES": "all"}).delete("deleted")
+        cache.delete("deleted")
     site.returns()
 
     assert cache.get_many(["set", "deleted", "counter", "lock", "free"]) == {"counter": 5, "lock": 1}
@@ -222,7 +228,7 @@ def test_a_pending_delete_does_not_undo_a_later_write(site, cache, monkeypatch, 
     monkeypatch.setattr(invalidations, "PAUSE_S", 0.1)
     cache.set("k", "old")
     site.client.fail_next("delete", Outcome.UNKNOWN, times=2)
-    cache.delete("k")
+    site.cache({"CONFIRM_DELETES": "none"}).delete("k")
 
     assert getattr(cache, method)("k", "new")
     site.returns()
@@ -231,7 +237,7 @@ def test_a_pending_delete_does_not_undo_a_later_write(site, cache, monkeypatch, 
 
 def test_a_write_does_not_wait_long_for_a_delete_that_is_refused(site):
     """As in a mirror. Its client would wait for ten minutes."""
-    cache = site.cache({"CACHE_TIMEOUT": 0.01})
+    cache = site.cache({"CACHE_TIMEOUT": 0.01, "CONFIRM_DELETES": "none"})
     site.client._client.timeout_s = 600
     site.client.fail_next("delete", Reason.READ_ONLY, times=10**6)
     cache.delete("k")

@@ -107,7 +107,8 @@ def test_sessions_stay_when_too_many_deletes_drop_all_values(site, cache, login,
     cache.set("value", 1)
     site.goes_down()
     for key in range(4):
-        cache.delete(key)
+        with pytest.raises(InvalidationError):
+            cache.delete(key)
     site.returns()
 
     assert (cache.get("value"), user_of(login)) == (None, "anna")

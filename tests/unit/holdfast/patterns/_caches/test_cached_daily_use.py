@@ -237,3 +237,15 @@ def test_warming_continues_after_a_pass_through_exception(client, kind):
     cache.warm(range(10), rate=10**6)
     rows.clear()
     assert cache.get_many([1, 2, 3, 4, 5, 6, 8, 9]) == ["row"] * 8
+
+
+@pytest.mark.parametrize("value", [2, None])
+def test_a_set_that_would_miss_the_table_of_write_behind_is_refused(client, value):
+    client.changes.create("db", prefix="row/1", stores=True)
+    rows = BlockingCached(client, prefix="row/", load=lambda _: 1, ttl=60)
+
+    with pytest.raises(InvalidError, match="write_behind.* must be True"):
+        rows.set(17, value)
+    rows.set(27, 2)  # the job does not store this key
+
+    assert rows.get_many([17, 27]) == [1, 2]
