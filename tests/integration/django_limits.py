@@ -46,7 +46,7 @@ def add_views():
 
 
 def main():
-    with servers() as (folder, endpoints, url):
+    with servers() as (folder, cluster, url):
         database = {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{folder}/db", "ATOMIC_REQUESTS": True}
         settings.configure(
             SECRET_KEY="test",
@@ -66,7 +66,7 @@ def main():
         django.setup()
         add_views()
         connection.cursor().execute("CREATE TABLE attempts (n integer)")
-        ours = {"BACKEND": "holdfast.django.HoldfastCache", "LOCATION": endpoints}
+        ours = {"BACKEND": "holdfast.django.HoldfastCache", "LOCATION": cluster.endpoints}
         caches = {
             "redis": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": url},
             "default": {**ours, "OPTIONS": {"CACHE_TIMEOUT": 30}},

@@ -2,10 +2,13 @@
 
     python -m tests.integration.django_programs --seeds 4000
 
-Two threads take turns. Each calls plain and async methods, and begins and ends transactions and savepoints.
+Two processes take turns. Each calls plain and async methods, and begins and ends transactions and savepoints.
 The seed chooses the peer, Django's RedisCache or django-redis, and the setting of FOLLOW_TRANSACTIONS. With
 False the peer is called as it is. By default `Protected` adds the two protections to it. The peer always gets
 the plain method: Django's own `aincr` is not atomic, and forgets the timeout.
+
+In every thirteenth program, the leader is killed. The next call meets the election, and reads wait for it
+because CACHE_TIMEOUT is long.
 """
 
 # ruff: noqa: T201 - a program
@@ -18,23 +21,21 @@ import random
 import sys
 import tempfile
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import django
-from asgiref.sync import async_to_sync
 from django.conf import settings
 from django.core.cache.backends.redis import RedisCache
-from django.db import connections, transaction
 from django_redis.cache import RedisCache as DjangoRedis
 from holdfast.django import HoldfastCache
 from holdfast_chaos.cluster.layout import free_ports
 
 from bench import redis_side
+from tests.integration.django_instance import Function, Instance, outcome
 from tests.integration.process_cluster import eventually, running
 
 STEPS = 40
+FAILOVER_EVERY = 13  # odd, so that it meets each peer and setting
 KEYS = ["a", "b", "ab", "a*", "é", "!"]
 VALUES = [0, 7, -1, "text", None, 1.5, [1, {"x": 2}], b""]
 TIMEOUTS = [{}, {}, {"timeout": None}, {"timeout": 5000}, {"timeout": 0}]
@@ -46,24 +47,17 @@ WITHOUT_RESULT = {"set", "set_many", "clear"}  # the two peers differ in what th
 
 
 @contextlib.contextmanager
-def servers():
-    """A folder, the endpoint of a node and the URL of a Redis."""
-    with tempfile.TemporaryDirectory() as folder, running(Path(folder), nodes=1) as cluster:
+def servers(nodes=1):
+    """A folder, a cluster and the URL of a Redis."""
+    with tempfile.TemporaryDirectory() as folder, running(Path(folder), nodes=nodes) as cluster:
         (port,) = free_ports(1)
         server, url = redis_side.start(Path(folder, "redis"), port), f"redis://127.0.0.1:{port}"
         try:
             eventually(lambda: outcome(RedisCache(url, {}).has_key, "a") is False, "Redis answers")
-            yield folder, cluster.endpoints, url
+            yield folder, cluster, url
         finally:
             server.kill()
             server.wait()
-
-
-def outcome(call, *args, **kwargs):
-    try:
-        return call(*args, **kwargs)
-    except Exception as error:  # noqa: BLE001 - compared
-        return type(error).__name__
 
 
 @dataclass
@@ -83,16 +77,16 @@ class Protected:
     def __init__(self, peer):
         self.peer, self.open, self.writes = peer, {}, Counter()
 
-    def stored(self, thread, keys, *, is_lock=False):
+    def stored(self, instance, keys, *, is_lock=False):
         self.writes.update(keys)
-        if own := self.open.get(thread):
+        if own := self.open.get(instance):
             own.deleted -= set(keys)
             own.locks |= set(keys) if is_lock else set()
             for spared in own.patterns.values():
                 spared.update(keys)
 
-    def deleted(self, thread, keys):
-        if own := self.open.get(thread):
+    def deleted(self, instance, keys):
+        if own := self.open.get(instance):
             own.deleted |= set(keys) - own.locks
             for spared in own.patterns.values():
                 spared.difference_update(keys)
@@ -100,12 +94,12 @@ class Protected:
     def matching(self, pattern):
         return KEYS if pattern is None else self.peer.keys(pattern)
 
-    def call(self, thread, name, args, kwargs):
-        own, is_zero = self.open.get(thread), kwargs.get("timeout", 1) == 0
+    def call(self, instance, name, args, kwargs):
+        own, is_zero = self.open.get(instance), kwargs.get("timeout", 1) == 0
         was_missing = name == "get_or_set" and args[0] not in self.peer
         if name in {"clear", "delete_pattern"}:
             pattern = args[0] if args else None
-            self.deleted(thread, self.matching(pattern) if args else [])
+            self.deleted(instance, self.matching(pattern) if args else [])
             if own:
                 for spared in own.patterns.values():
                     spared.difference_update(self.matching(pattern))
@@ -114,28 +108,28 @@ class Protected:
         result = outcome(getattr(self.peer, name), *args, **kwargs)
         keys = list(args[0]) if name.endswith("_many") else args[:1]
         if name in {"delete", "delete_many"} or (is_zero and name in {"set", "set_many", "touch", "expire"}):
-            self.deleted(thread, keys)
+            self.deleted(instance, keys)
         elif name in {"set", "set_many"} or (name == "add" and result and not is_zero):
-            self.stored(thread, keys, is_lock=name == "add")
+            self.stored(instance, keys, is_lock=name == "add")
         elif name in {"incr", "decr"} and not isinstance(result, str):
             self.writes.update(keys)
         elif was_missing and not is_zero and writes == self.writes[args[0]]:
             if not callable(args[1]):
-                self.stored(thread, keys)
+                self.stored(instance, keys)
                 return result
             self.writes.update(keys)
             if own and own.has_written:
                 own.loaded[-1].append((args[0], self.writes[args[0]]))
         return result
 
-    def begin(self, thread):
-        if thread in self.open:
-            self.open[thread].loaded.append([])
+    def begin(self, instance):
+        if instance in self.open:
+            self.open[instance].loaded.append([])
         else:
-            self.open[thread] = Open()
+            self.open[instance] = Open()
 
-    def end(self, thread, *, commits):
-        own = self.open[thread]
+    def end(self, instance, *, commits):
+        own = self.open[instance]
         loaded = own.loaded.pop()
         if not commits:
             gone = {key for key, writes in loaded if self.writes[key] == writes}
@@ -148,60 +142,68 @@ class Protected:
                 gone |= set(self.matching(pattern)) - spared - own.locks
         self.peer.delete_many(gone)
         if not own.loaded:
-            del self.open[thread]
+            del self.open[instance]
 
 
 class Program:
-    def __init__(self, seed, threads, endpoints, url):
-        self.random, self.threads, self.log = random.Random(seed), threads, []
+    def __init__(self, seed, instances, cluster, url):
+        self.random, self.instances, self.log = random.Random(seed), instances, []
         self.has_extras, self.is_protected = bool(seed & 1), bool(seed & 2)
         options = {"CACHE_TIMEOUT": 30} | ({} if self.is_protected else {"FOLLOW_TRANSACTIONS": False})
-        self.ours = HoldfastCache(endpoints, {"OPTIONS": options})
+        self.cluster, self.ours = cluster, HoldfastCache(cluster.endpoints, {"OPTIONS": options})
+        for instance in instances.values():
+            instance.run("connect", cluster.endpoints, options)
         self.peer = (DjangoRedis if self.has_extras else RedisCache)(url, {})
-        self.model, self.blocks = Protected(self.peer), {thread: [] for thread in threads}
+        self.model, self.depths = Protected(self.peer), dict.fromkeys(instances, 0)
 
-    def run(self):
+    def run(self, *, fails_over):
         """Raises AssertionError at the first difference."""
         self.ours.clear()
         self.peer.clear()
+        killed = None
         try:
-            for _ in range(STEPS):
-                self.step(self.random.choice(list(self.threads)))
+            for number in range(STEPS):
+                if fails_over and number == STEPS // 2:
+                    self.log.append("the leader is killed")
+                    killed = self.cluster.leader()
+                    killed.kill()
+                self.step(self.random.choice(list(self.instances)))
         finally:
-            for thread, blocks in self.blocks.items():
-                while blocks:
-                    self.end(thread, commits=self.random.random() < 0.5)
+            for instance in self.instances:
+                while self.depths[instance]:
+                    self.end(instance, commits=self.random.random() < 0.5)
+            if killed:
+                killed.start()
+                self.cluster.wait_ready()
         self.compare_all()
 
-    def inside(self, thread, call, *args, **kwargs):
-        return self.threads[thread].submit(call, *args, **kwargs).result()
-
-    def step(self, thread):
-        draw, blocks = self.random.random(), self.blocks[thread]
+    def step(self, instance):
+        draw, depth = self.random.random(), self.depths[instance]
         if draw < 0.14:
-            self.log.append(f"{thread}: begin")
-            blocks.append(transaction.atomic(thread))
-            self.inside(thread, blocks[-1].__enter__)
+            self.log.append(f"{instance}: begin")
+            self.depths[instance] += 1
+            self.instances[instance].run("begin")
             if self.is_protected:
-                self.model.begin(thread)
-        elif draw < 0.26 and blocks:
-            self.end(thread, commits=self.random.random() < 0.5)
+                self.model.begin(instance)
+        elif draw < 0.26 and depth:
+            self.end(instance, commits=self.random.random() < 0.5)
             self.compare_all()
-        elif draw < 0.4 and blocks:
+        elif draw < 0.4 and depth:
             writes = self.random.random() < 0.75
-            self.log.append(f"{thread}: {'write' if writes else 'read'}")
+            self.log.append(f"{instance}: {'write' if writes else 'read'}")
             statement = "UPDATE rows SET n = n + 1" if writes else "SELECT n FROM rows"
-            self.inside(thread, lambda: connections[thread].cursor().execute(statement).close())
+            self.instances[instance].run("execute", statement)
             if self.is_protected:
-                self.model.open[thread].has_written |= writes
+                self.model.open[instance].has_written |= writes
         else:
-            self.call(thread, self.random.choice(COMMON + EXTRAS * self.has_extras))
+            self.call(instance, self.random.choice(COMMON + EXTRAS * self.has_extras))
 
-    def end(self, thread, *, commits):
-        self.log.append(f"{thread}: {'commit' if commits else 'roll back'}")
-        self.inside(thread, self.blocks[thread].pop().__exit__, None if commits else KeyError, None, None)
+    def end(self, instance, *, commits):
+        self.log.append(f"{instance}: {'commit' if commits else 'roll back'}")
+        self.depths[instance] -= 1
+        self.instances[instance].run("end", commits)
         if self.is_protected:
-            self.model.end(thread, commits=commits)
+            self.model.end(instance, commits=commits)
 
     def arguments(self, name):
         choice, some = self.random.choice, self.random.sample(KEYS, self.random.randrange(4))
@@ -218,41 +220,40 @@ class Program:
             "clear": ((), {}),
         }[name]
 
-    def call(self, thread, name):
+    def call(self, instance, name):
         (args, kwargs), is_async = self.arguments(name), self.random.random() < 0.3
         if name in {"incr", "decr"} and not self.has_extras and type(self.peer.get(args[0], 0)) is not int:
             return  # Django's RedisCache passes on an error of Redis
         if name == "incr_version" and (self.is_protected or self.peer.get(args[0], 0) is None):
             return  # the model knows one version, and django-redis takes None for a missing key
-        self.log.append(f"{thread}: {'a' * is_async}{name} {args} {kwargs}")
-        our_args = peer_args = args
+        self.log.append(f"{instance}: {'a' * is_async}{name} {args} {kwargs}")
+        our_args, peer_args, meanwhile = args, args, None
         if name == "load":
-            name, (our_args, peer_args) = "get_or_set", self.with_functions(thread, *args)
-        method = async_to_sync(getattr(self.ours, f"a{name}")) if is_async else getattr(self.ours, name)
-        got = self.inside(thread, outcome, method, *our_args, **kwargs)
-        expected = self.model.call(thread, name, peer_args, kwargs)
+            meanwhile, theirs = self.functions(instance, *args)
+            name, our_args, peer_args = "get_or_set", (args[0], Function(args[1])), (args[0], theirs)
+        got = self.instances[instance].run("call", name, our_args, kwargs, is_async, meanwhile=meanwhile)
+        expected = self.model.call(instance, name, peer_args, kwargs)
         if name in WITHOUT_RESULT or (name == "delete_many" and not self.has_extras):
             got, expected = (each if isinstance(each, str) else None for each in (got, expected))
         self.compare(name, got, expected)
 
-    def with_functions(self, thread, key, value):
-        """Arguments for both sides. Sometimes the other thread uses the key while the function runs."""
-        (other,) = self.threads.keys() - {thread}
+    def functions(self, instance, key, value):
+        """What the function does on each side. Sometimes the other instance uses the key meanwhile."""
+        (other,) = self.instances.keys() - {instance}
         calls = [None, None, None, ("add", (key, "theirs")), ("set", (key, "theirs")), ("get", (key,))]
         meanwhile = self.random.choice(calls + [("delete", (key,))] * (not self.is_protected))
         self.log.append(f"  meanwhile {meanwhile}")
 
         def ours():
             if meanwhile:
-                self.inside(other, getattr(self.ours, meanwhile[0]), *meanwhile[1])
-            return value
+                self.instances[other].run("call", *meanwhile, {})
 
         def theirs():
             if meanwhile:
                 self.model.call(other, *meanwhile, {})
             return value
 
-        return (key, ours), (key, theirs)
+        return ours, theirs
 
     def compare(self, name, got, expected):
         tidy = {"keys": sorted, "get_many": lambda found: sorted(found.items())}
@@ -271,20 +272,14 @@ def main():
     parser.add_argument("--seeds", type=int, default=1000, help="how many programs")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     options, failed = parser.parse_args(), 0
-    with servers() as (folder, endpoints, url):
-        names = ("default", "second")  # a database for each thread, as SQLite has one writer
-        engine = "django.db.backends.sqlite3"
-        settings.configure(
-            DATABASES={name: {"ENGINE": engine, "NAME": f"{folder}/{name}.db"} for name in names}
-        )
-        django.setup()
-        for name in names:
-            connections[name].cursor().execute("CREATE TABLE rows (n integer)")
-        threads = {name: ThreadPoolExecutor(1) for name in names}
+    settings.configure()
+    with servers(nodes=3) as (folder, cluster, url):
+        # Each has a database of its own, as SQLite has one writer.
+        instances = {name: Instance(f"{folder}/{name}.db") for name in ("first", "second")}
         for seed in range(options.first, options.first + options.seeds):
-            program = Program(seed, threads, endpoints, url)
+            program = Program(seed, instances, cluster, url)
             try:
-                program.run()
+                program.run(fails_over=seed % FAILOVER_EVERY == 0)
             except AssertionError as difference:
                 failed += 1
                 print(*program.log * (failed == 1), f"seed {seed}: {difference}", sep="\n", flush=True)

@@ -24,7 +24,7 @@ def output_of(module, *arguments):
     return done.stdout
 
 
-def test_random_programs_give_the_results_of_redis():
+def test_random_programs_of_two_instances_give_the_results_of_redis_through_failovers():
     """With FOLLOW_TRANSACTIONS off; by default, those of Redis with the two protections."""
     assert output_of("django_programs", "--seeds", "40") == "0 of 40 programs differ\n"
 
