@@ -83,8 +83,9 @@ def test_a_database_that_is_down_or_read_only(client, server):
         rows.get(2)
     assert isinstance(failed.value.__cause__, sql.exc.OperationalError)
     server.start("-c default_transaction_read_only=on")
-    with pytest.raises(StoreError, check=lambda error: "read-only" in str(error.__cause__)):
+    with pytest.raises(StoreError) as refused:
         rows.write(1, "off")
+    assert "read-only" in str(refused.value.__cause__)
     assert rows.get(1)["settings"]["setting_0"] == "on"
     rows.settled()
     db.engine.dispose()

@@ -671,8 +671,10 @@ def test_a_refused_write_is_invalidated_and_comes_back_only_on_request(site):
     with site.client("final") as client:
         site.run("write-behind create final -n final --prefix p/ --table final")
         cache = BlockingCached(client, prefix="p/", load=load, ttl=600, write_behind=True, cache_timeout=30)
-        with pytest.raises(NotStoredError, check=lambda error: "UNIQUE" in str(error.__cause__)):
+        with pytest.raises(NotStoredError) as refused:
             cache.set("b", "taken", wait=True)
+        assert "UNIQUE" in str(refused.value.__cause__)
+        assert "UNIQUE" not in str(refused.value)
         assert cache.get("b") == "old"
         site.sql("UPDATE final SET value = 'newer ' || key")
         restart(site, client, "final", "p/c")

@@ -44,7 +44,7 @@ async def is_stored(client: Client, key: bytes) -> bool:
 def why_not_stored(error: HoldfastError) -> str:
     """Returns why a wait for write-behind has failed, without the refusal, which may quote the row."""
     if error.reason is Reason.NOT_STORED:
-        return "NOT_STORED: the write was refused, and `holdfast job show` says why"
+        return "NOT_STORED: the write was refused; `__cause__` and the job's status say why"
     return str(error)
 
 

@@ -244,7 +244,7 @@ def test_a_set_that_would_miss_the_table_of_write_behind_is_refused(client, valu
     client.changes.create("db", prefix="row/1", stores=True)
     rows = BlockingCached(client, prefix="row/", load=lambda _: 1, ttl=60)
 
-    with pytest.raises(InvalidError, match="write_behind.* must be True"):
+    with pytest.raises(InvalidError, match=r"write_behind.* must be True"):
         rows.set(17, value)
     rows.set(27, 2)  # the job does not store this key
 

@@ -1,4 +1,4 @@
-"""An unconfirmed invalidation is raised after the commit of SQLAlchemy. Django's is tested with its backend."""
+"""An unconfirmed invalidation is raised after the commit of SQLAlchemy."""
 
 from __future__ import annotations
 
