@@ -30,6 +30,7 @@ from typing import Any, Final
 from holdfast._session import unary
 from holdfast._session.session import Session
 from holdfast._shared import retry
+from holdfast._shared.logged_keys import logged_key
 from holdfast._shared.network.channel_pool import BytesStream
 from holdfast._shared.network.direct import EOF
 from holdfast._shared.network.transport_error import describe
@@ -377,7 +378,7 @@ def _watch_dropped(
     if not watches.is_inherited and not loop.is_closed():
         _call_soon(loop, watches.cancel, parts)
         message = (
-            f"a watch of the keys from {keys.start!r} to {keys.end!r} was not closed: use"
+            f"a watch of the keys from {logged_key(keys.start)} on was not closed: use"
             " `async with client.watch(...) as changes:` or `await changes.aclose()`"
         )
         warnings.warn(message, ResourceWarning, _CALLER)

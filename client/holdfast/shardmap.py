@@ -164,8 +164,7 @@ def _check_coverage(namespace: str, shards: list[Shard]) -> None:
     for left, right in itertools.pairwise(shards):
         if left.range.end != right.range.start or not left.range.end:
             raise ValueError(
-                f"shards {left.group} and {right.group} of namespace {namespace!r} are not adjacent:"
-                f" one ends at {left.range.end!r}, the next starts at {right.range.start!r}"
+                f"shards {left.group} and {right.group} of namespace {namespace!r} are not adjacent"
             )
         if left.units != right.units:
             message = f"shards {left.group} and {right.group} of namespace {namespace!r} have different units"

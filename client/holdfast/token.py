@@ -177,7 +177,7 @@ class Token:
         """Inserts `entry` and keeps the greater (group, index) wherever it overlaps existing entries."""
         start, end, group, index = entry
         if not start < end or group < 1 or index < 0:
-            raise BadTokenError(f"invalid token entry: [{start!r}, {end!r}) shard {group} index {index}")
+            raise BadTokenError(f"invalid token entry: shard {group} index {index}")
         low, high = bisect_right(self._ends, start), bisect_left(self._starts, end)
         chunks: list[TokenEntry] = []
         at = start

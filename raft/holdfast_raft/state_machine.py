@@ -93,3 +93,8 @@ class StateMachine(Protocol):
     def close(self) -> None:
         """Shuts the machine down after its replica has stopped permanently."""
         ...
+
+
+def why_not_applied(error: Exception) -> str:
+    """Describes why an entry cannot be applied. An unexpected error may quote data, so it gives its type."""
+    return str(error) if isinstance(error, UnknownEntry) else type(error).__name__

@@ -19,6 +19,7 @@ from paho.mqtt import client as paho
 
 from tests.certificates import variables
 from tests.device_names import NAMES
+from tests.hashed_keys import hashed
 from tests.integration.mqtt_devices import shipped_broker
 from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import secured
@@ -98,8 +99,10 @@ def test_each_name_reaches_its_document_and_no_other(cluster, kind):
     def recorded(event):
         return {(r["user"], r.get("device")) for r in cluster.audit() if r["event"] == event}
 
-    eventually(lambda: recorded("write") == {("lamps", name) for name in NAMES}, "all writes are recorded")
-    assert ("lamps", NAMES[0]) in recorded("refused")
+    eventually(
+        lambda: recorded("write") == {("lamps", hashed(name)) for name in NAMES}, "all writes are recorded"
+    )
+    assert ("lamps", hashed(NAMES[0])) in recorded("refused")
     changes = cluster.run(f"history {LONGEST} -n hashed")["changes"]
     assert {change["author"] for change in changes} == {f"lamps/{LONGEST}"}
     for namespace in NAMESPACES:
@@ -149,7 +152,7 @@ def test_a_device_is_shut_out_by_its_name(cluster):
     with cluster.nodes[2].channel(tls_of(cluster, "admin")) as channel:
         next(watch := DevicesStub(channel).Watch(pb.DevicesWatchRequest(**own), timeout=60))
         cluster.run("token revoke --device admin")
-        with pytest.raises(grpc.RpcError, match="device 'admin' is revoked"):
+        with pytest.raises(grpc.RpcError, match=f"device {hashed('admin')} is revoked"):
             next(watch)
     cluster.settle()
     assert statuses() == {"UNAUTHENTICATED"}

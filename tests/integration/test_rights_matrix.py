@@ -39,6 +39,7 @@ from holdfast.v1.rollouts_pb2_grpc import RolloutsStub
 from holdfast.v1.tables_pb2_grpc import TablesStub
 from holdfast.v1.tracing_pb2_grpc import TracingStub
 
+from tests.hashed_keys import hashed
 from tests.integration.http_channel import HttpChannel
 from tests.integration.prefix_client import PrefixClient
 from tests.integration.process_cluster import eventually
@@ -348,7 +349,8 @@ def test_calls_over_http_are_audited(cluster):
         assert web.key("GET", "by-http", None, as_scribe, namespace="audited").status == 403
 
     def records():
-        return [record for record in cluster.audit() if "by-http" in json.dumps(record)]
+        marks = ('"name": "by-http"', hashed("by-http"))
+        return [record for record in cluster.audit() if any(mark in json.dumps(record) for mark in marks)]
 
     eventually(lambda: len(records()) == 3, "three records")
     assert {(record["event"], record["user"], record["result"]) for record in records()} == {

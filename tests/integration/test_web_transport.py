@@ -19,6 +19,7 @@ from holdfast_node.config import ConfigError
 from holdfast_raft.transport.tls import TlsSession
 
 from tests.certificates import Certificates
+from tests.hashed_keys import hashed
 from tests.integration.http_bytes import CHUNKED, GET, KEY, PUT, WATCH, statuses
 from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.secured_cluster import SecuredCluster, all_connected
@@ -298,7 +299,8 @@ def test_by_default_only_tokens_are_served_and_only_while_rights_are_on(secured_
                 with connect(cluster.device_port, client is new) as device:
                     assert is_off(device.get(KEY, headers=token))
             assert statuses(answer_with_tls(cluster, GET + b"\r\n")) == [200]
-            refusal = {"act": KEY, "result": "UNAUTHENTICATED"}.items()
+            folder, _, key = KEY.partition("/keys/")
+            refusal = {"act": f"{folder}/keys/{hashed(key)}", "result": "UNAUTHENTICATED"}.items()
             eventually(lambda: any(refusal <= each.items() for each in cluster.audit()), "it is audited")
         assert all(is_off(client.get(KEY, headers=token)) for client in (old, new))
 

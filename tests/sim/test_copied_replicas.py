@@ -175,7 +175,7 @@ def test_a_machine_that_cannot_apply_an_entry_ends_only_the_copy() -> None:
     cluster.world.run_for(1.0)
 
     assert copy.failed
-    assert "cannot be applied: poison" in copy.stall_reason
+    assert "cannot be applied: ValueError" in copy.stall_reason
     assert copy.machine.items == items(10)
     copy.want_snapshot()
     cluster.nodes[4].driver.drop_copy(TARGET)

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import sqlite3
 from collections.abc import Callable
 from typing import Any, Final, Protocol, TypeVar
 
 import sqlalchemy as sql
+from holdfast._shared.logged_errors import ExplainedError
 from holdfast._shared.threads import in_new_thread
 
 from holdfast_worker.database_urls import url_of
@@ -24,9 +26,31 @@ ENDING_S: Final = 6.0
 """How long a call that was interrupted is waited for."""
 _CONNECTING: Final = {"connect_timeout": "10", "tcp_user_timeout": "20000", "keepalives_idle": "10"}
 
+# The SQLSTATEs of connections, logins, transactions, resources, privileges and missing objects.
+_HARMLESS_STATES: Final = ("08", "25", "28", "3D", "3F", "40", "425", "427", "42P", "53", "55", "57", "58")
 
-class Unusable(Exception):
+
+class Unusable(ExplainedError):
     """The database or the table cannot be used at the moment. The message gives the cause."""
+
+
+def database_failure(what: str, cause: str, error: Any) -> Unusable:
+    """Returns the error for a driver's `error`, which `cause` describes.
+
+    If the database may have quoted a row, the log gets only the error's type and code.
+    """
+    error = getattr(error, "orig", error)
+    if isinstance(error, sqlite3.Error):
+        code = getattr(error, "sqlite_errorname", "")  # the driver's own errors have none
+        may_quote = code in ("", "SQLITE_ERROR") or code.startswith("SQLITE_CONSTRAINT")
+        is_harmless = not may_quote or cause.startswith("no such ")
+    elif code := error.sqlstate or "":
+        # An error has a context if it comes from a parameter or a function, which may raise any code.
+        is_harmless = code.startswith(_HARMLESS_STATES) and not error.diag.context
+    else:
+        is_harmless = type(error).__name__ in ("OperationalError", "ConnectionTimeout")
+    logged = cause if is_harmless else f"{type(error).__name__} {code}".rstrip()
+    return Unusable(f"{what}: {cause}", logged=f"{what}: {logged}")
 
 
 def supported_url(text: str, feature: str) -> sql.URL:

@@ -26,6 +26,7 @@ from holdfast._shared.jobs.entries import Entry, decoded
 from holdfast._shared.jobs.kinds import KINDS
 from holdfast._shared.jobs.matching import obstacle
 from holdfast._shared.jobs.records import Progress, Status, now_ms
+from holdfast._shared.logged_errors import logged_error
 from holdfast.patterns._locks.leases import Lease
 
 from holdfast_worker.destinations import Destination
@@ -200,7 +201,7 @@ class Holder:
             if self._leaving.is_set():
                 return
             if failure is None or isinstance(failure, StoppedError):
-                self._enter("stopped" if failure else "done", str(failure or ""))
+                self._enter("stopped" if failure else "done", failure)
                 return
             self._fail(failure)
             if now_ms() - self._since_ms >= 1000 * HAND_OVER_S and await self._has_other_worker():
@@ -234,10 +235,7 @@ class Holder:
     def _fail(self, failure: BaseException) -> None:
         """Records a failed attempt. Even an unexpected exception affects only this job."""
         self.failures += 1
-        if isinstance(failure, RetryError | HoldfastError):
-            self._enter("retrying", str(failure))
-        else:
-            self._enter("retrying", f"{type(failure).__name__}: {failure}", failure)
+        self._enter("retrying", failure)
 
     async def _has_other_worker(self) -> bool:
         try:
@@ -259,7 +257,9 @@ class Holder:
             self._progress, self._reported_at = report, time.monotonic()
             self._enter("running")
 
-    def _enter(self, phase: str, problem: str = "", unexpected: BaseException | None = None) -> None:
+    def _enter(self, phase: str, failure: BaseException | None = None) -> None:
+        is_expected = failure is None or isinstance(failure, RetryError | StoppedError | HoldfastError)
+        problem = str(failure or "") if is_expected else f"{type(failure).__name__}: {failure}"
         problem = self._hide(problem).encode(errors="replace").decode()[:PROBLEM_CHARS_MAX]
         if phase != self.phase:
             self._since_ms = now_ms()
@@ -267,10 +267,15 @@ class Holder:
         elif problem == self.problem:
             return
         self.phase, self.problem = phase, problem
-        if problem:
-            log.warning("job.%s job=%s problem=%r", phase, self.job.path, problem, exc_info=unexpected)
-        else:
+        if failure is None:
             log.info("job.%s job=%s", phase, self.job.path)
+            return
+        logged = logged_error(failure)
+        if str(failure) not in logged:
+            logged += f" (`holdfast job show {self.job.path}` has the details)"
+        logged = self._hide(logged)[:PROBLEM_CHARS_MAX]
+        unexpected = None if is_expected else failure
+        log.warning("job.%s job=%s problem=%r", phase, self.job.path, logged, exc_info=unexpected)
 
     async def _keep_publishing(self) -> None:
         while True:

@@ -13,6 +13,7 @@ Rules for a kind:
   give their calls time limits.
 - The lease decides who works, never whether an effect counts. A worker that was frozen continues for a moment
   beside its successor, so each effect must be fenced where it lands.
+- The log shows why a call ended. If a message may quote a key or a value, give the error a `logged` text.
 - The worker continues after a recovery of the cluster. A kind that must not, keeps the incarnation and stops.
 """
 
@@ -25,6 +26,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 from holdfast._shared.jobs.records import Job, Progress
+from holdfast._shared.logged_errors import ExplainedError
 
 from holdfast_worker.destinations import Destination
 
@@ -34,11 +36,11 @@ if TYPE_CHECKING:
 Settings = TypeVar("Settings")
 
 
-class RetryError(Exception):
+class RetryError(ExplainedError):
     """The job cannot work now, but may later. The message names the cause; the worker removes secrets."""
 
 
-class StoppedError(Exception):
+class StoppedError(ExplainedError):
     """The job cannot run until an operator acts. The message explains why, and which command helps."""
 
 

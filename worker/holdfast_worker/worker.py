@@ -26,6 +26,7 @@ from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.kinds import KINDS
 from holdfast._shared.jobs.matching import obstacle, permits
 from holdfast._shared.jobs.records import Job, Worker
+from holdfast._shared.logged_errors import logged_error
 
 from holdfast_worker.backoff import Backoff
 from holdfast_worker.config import Config, ConfigError
@@ -245,7 +246,7 @@ class WorkerProcess:
         try:
             await holder.hold(after_s)
         except HoldfastError as error:
-            log.warning("job.not_taken job=%s problem=%r", holder.job.path, str(error))
+            log.warning("job.not_taken job=%s problem=%r", holder.job.path, logged_error(error))
         except Exception:
             log.exception("job.failed job=%s", holder.job.path)
         else:

@@ -2,13 +2,13 @@
 
 Records wait in memory for at most FLUSH_S, so a crash can lose the last ones. While the file cannot be
 written they are kept, up to WAITING_MAX. What is dropped is counted in a record of its own. The file is
-opened for each write, so it may be moved or deleted at any time.
+opened for each write, so it may be moved or deleted at any time. Like any log, it has only the
+prefix and a hash of a key.
 """
 
 from __future__ import annotations
 
 import asyncio
-import base64
 import contextlib
 import json
 import logging
@@ -20,6 +20,7 @@ from typing import Any
 
 from holdfast._redaction import redact
 from holdfast._shared import system
+from holdfast._shared.logged_keys import logged_key
 from holdfast.errors import Reason, error
 from holdfast_raft.platform import operating_system
 
@@ -76,7 +77,7 @@ class AuditLog:
             raise error(Reason.BUSY, "the audit log is behind", retry_after_ms=int(1000 * FLUSH_S))
 
     def record(self, event: str, fields: dict[str, Any]) -> None:
-        """Queues a record. The values of `fields` must be JSON values or bytes."""
+        """Queues a record. The values of `fields` must be JSON values, or keys as bytes."""
         self._has_work.set()
         if len(self._waiting) < WAITING_MAX:
             self._waiting.append((system.wall(), event, fields))
@@ -161,7 +162,7 @@ class AuditLog:
             # The names in a successful action are real names, however random they look.
             fields = _redacted(fields, guess=fields.get("result") != "OK")
         return (
-            json.dumps({"time": when, "node": self._node, "event": event, **fields}, default=_format_key)
+            json.dumps({"time": when, "node": self._node, "event": event, **fields}, default=logged_key)
             + "\n"
         )
 
@@ -173,14 +174,6 @@ def _redacted(value: Any, *, guess: bool) -> Any:
     if isinstance(value, list | tuple):
         return [_redacted(each, guess=guess) for each in value]
     return redact(value, guess=guess) if isinstance(value, str) else value
-
-
-def _format_key(data: bytes) -> str:
-    """Formats a key as the command line accepts it, with secrets redacted."""
-    with contextlib.suppress(UnicodeDecodeError):
-        if not data.startswith(b"base64:"):
-            return redact(data.decode(), guess=False)
-    return f"base64:{base64.b64encode(data).decode()}"
 
 
 def _rotate(path: Path, files_max: int) -> None:

@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 
 from holdfast._shared import system
 from holdfast._shared.device_names import SignedToken, revocation_key, signed_bytes
+from holdfast._shared.logged_keys import logged_device
 from holdfast._shared.network.revoked import Revoked, issued_ms_of
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import access_pb2 as pb
@@ -93,6 +94,7 @@ class Identity(NamedTuple):
         is_blocked: Whether the caller's certificate is revoked.
         since: When the token expired. If the clock is set back to before this time, the claim is checked
             again.
+        is_named_as_device: Whether `name` is also the name of a device, and so must not be logged.
     """
 
     name: str
@@ -102,6 +104,7 @@ class Identity(NamedTuple):
     device: str = ""
     is_blocked: bool = False
     since: float = -math.inf
+    is_named_as_device: bool = False
 
 
 class Authorizer:
@@ -288,8 +291,9 @@ class Authorizer:
         # A caller with the device permission is the device of that name, but an administrator must never be
         # locked out.
         is_device = grants is not None and grants.is_device and not grants.is_admin
+        identity = identity._replace(is_named_as_device=is_device and not device)
         if is_device and revocation_key(device or name) in self.revoked.keys:
-            message = f"device {device or name!r} is revoked: ask an administrator"
+            message = f"device {logged_device(device or name)} is revoked: ask an administrator"
             return identity._replace(grants=None, error_message=message)
         return identity
 
@@ -315,13 +319,14 @@ class Authorizer:
     def _as_device(self, name: str, device: str) -> Identity:
         """Identifies a device. `name` is the user that the credential names, or ANONYMOUS."""
         user = self.table.user_of_device(device, "" if name == ANONYMOUS else name)
+        shown = logged_device(device)  # clients log these messages
         if user is None:
-            message = f"the credential of device {device!r} belongs to no user: ask an administrator"
+            message = f"the credential of device {shown} belongs to no user: ask an administrator"
             return Identity(name, None, message, device="" if name == ANONYMOUS else device)
         name = user.name if name == ANONYMOUS else name
         if permissions := self.table.device_permissions_of(user):
             return Identity(name, Grants(device, permissions), device=device)
-        message = f"user {name} of device {device!r} lacks the device permission: ask an administrator"
+        message = f"user {name} of device {shown} lacks the device permission: ask an administrator"
         return Identity(name, None, message, device=device)
 
     def _is_proven(self, token: pb.ApiToken, claim: Claim) -> bool:

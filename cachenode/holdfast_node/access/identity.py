@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from holdfast._shared import system
 from holdfast._shared.device_names import URI_START, USER_NAME, device_name_error, named_in
+from holdfast._shared.logged_keys import logged_device
 from holdfast._shared.network.revoked import Revoked, keys_of
 from holdfast._shared.network.x509 import Fields
 
@@ -152,7 +153,7 @@ def identify(certificate: Certificate, members: Mapping[int, str], revoked: Revo
 def _as_named(name: str) -> Holder:
     if USER_NAME.fullmatch(name):
         return Holder(name)
-    description = f"the common name {name[:80]!r}" if name else "no common name"
+    description = f"the common name {logged_device(name)}" if name else "no common name"
     return Holder(
         error_message=f"has {description}, and a user's name is 1 to 64 of A-Z a-z 0-9 . _ @ -:"
         " get one with such a"
@@ -168,7 +169,8 @@ def _as_device(uris: Sequence[str]) -> Holder:
     """
     user, device = named_in(uris[0])
     if uri_error := "there are several" if len(uris) > 1 else device_name_error(device, user):
-        return Holder(error_message=f"needs one URI {URI_START}USER:DEVICE, but {uri_error}")
+        why = uri_error.replace(repr(device[:80]), logged_device(device))  # clients log this message
+        return Holder(error_message=f"needs one URI {URI_START}USER:DEVICE, but {why}")
     return Holder(user or ANONYMOUS, device=device)
 
 

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from holdfast._shared.logged_keys import logged_device
+
 from holdfast_node.requests.caller import Caller
 
 
@@ -41,7 +43,9 @@ def authorize(caller: Caller, namespace: str, method: str, request: Any) -> bool
     field = _field_denied_to_device(method, request) if is_own else "device"
     if not field:
         return True
-    target = f"{field} of {name!r}" if field != "device" else repr(name) if name else "all devices"
+    target = logged_device(name) if name else "all devices"
+    if field != "device":
+        target = f"{field} of {target}"
     refusal = caller.denied(
         f"call {act} for {target} in namespace {namespace[:80]!r}",
         {"act": act, "namespace": namespace[:80], "keys": [name.encode()]},

@@ -27,6 +27,7 @@ from holdfast._shared.device_rules import DeviceRules, OwningTable
 from holdfast._shared.documents import methods
 from holdfast._shared.documents.store import SCHEMA_KEY, has_mark, schema_in, stored_schema
 from holdfast._shared.job_keys import JOBS_NAMESPACE
+from holdfast._shared.logged_errors import logged_error
 from holdfast.errors import ConditionFailedError, HoldfastError, NoQuorumError, Reason
 from holdfast.types import Outcome
 from holdfast.units import Units
@@ -229,7 +230,9 @@ class RuleKeeper:
                 if failure.reason in (Reason.NOT_LEADER, Reason.UNKNOWN_NAMESPACE):
                     break
                 if not attempts_left:  # the next report asks again
-                    log.warning("devices.rules_unsettled namespace=%s problem=%r", namespace, str(failure))
+                    log.warning(
+                        "devices.rules_unsettled namespace=%s problem=%r", namespace, logged_error(failure)
+                    )
             await asyncio.sleep(RETRY_S)
         return None
 

@@ -26,6 +26,7 @@ from holdfast._shared.jobs.deletion import check_deletion, in_the_way
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.kinds import job_warning
 from holdfast._shared.jobs.records import Job
+from holdfast._shared.logged_errors import logged_error
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE, NAMESPACE, KeyRange
 from holdfast.v1 import backup_pb2, cache_pb2, mirrors_pb2
@@ -197,7 +198,7 @@ class JobGuards:
                 for entry in entries if home != before.home else ():
                     await set_home(self._store(JOBS_NAMESPACE, call), entry, home)
         except HoldfastError as exc:  # the jobs will stop, and say what to do
-            log.warning("jobs.not_moved namespace=%s: %s", before.name, exc)
+            log.warning("jobs.not_moved namespace=%s: %s", before.name, logged_error(exc))
         return response
 
     async def _entries(self, namespace: str, call: Call, *, with_orphans: bool = False) -> list[Entry]:

@@ -248,9 +248,8 @@ def _hit(current: Success, request: pb.LoadRequest) -> pb.LoadResponse | None:
         response.state = pb.LoadResponse.STATE_ABSENT
         return response
     if value.startswith(values.RESERVED) and not value.startswith(values.ESCAPED):
-        name = value.removeprefix(values.RESERVED)[:16].partition(b":")[0].decode(errors="replace")
         message = (
-            f"the value has the format {name + ':'!r}, which only the Python SDK reads: let Python cache"
+            "the value has a format that only the Python SDK reads: let Python cache"
             " plain JSON, without tags or a TTL for each value, or use another prefix"
         )
         raise error(Reason.WRONG_TYPE, message)

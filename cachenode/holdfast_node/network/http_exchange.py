@@ -126,7 +126,7 @@ class HttpExchange:
         if refusal := self._site.objection(self.request, self.caller):
             return refusal
         if self._is_shut_out:
-            return 401, self.caller.refused_certificate({"act": self.request.path[:200]})
+            return 401, self.caller.refused_certificate({"act": self.request.path})
         if calls.open > limits.NODE_CALLS_MAX or (self.gives_stream and calls.streaming > streams_max):
             return 429, error(Reason.BUSY, "the node has too many calls: retry", retry_after_ms=500)
         return None

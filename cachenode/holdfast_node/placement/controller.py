@@ -29,6 +29,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from holdfast._shared.floor import LEVEL_MIN
+from holdfast.errors import Reason
 from holdfast.keys import KeyRange
 from holdfast.shardmap import ShardMap
 from holdfast_raft.errors import RaftError
@@ -379,7 +380,9 @@ class PlacementController:
     def _started(self, result: object) -> None:
         self._starting -= 1
         if isinstance(result, Refusal):
-            logger.info("a plan proposed by a policy was refused: %s", result.message)
+            # Only an invalid plan is explained by the keys at which shards begin and end.
+            why = result.reason.name if result.reason is Reason.INVALID else result.message
+            logger.info("a plan proposed by a policy was refused: %s", why)
         if self.leads and not isinstance(result, RaftError):
             self.reconcile()
 

@@ -20,11 +20,13 @@ from functools import cached_property
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote, unquote
 
+from holdfast._shared.logged_keys import logged_device
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import ShardMap
 from holdfast.types import Outcome
 from holdfast.v1.placement_pb2 import JoinClusterRequest
 
+from holdfast_node.access.audited_requests import audited_act
 from holdfast_node.access.authorizer import ANONYMOUS, JOINING, LOCAL, NODE, Authorizer, Claim
 from holdfast_node.access.identity import ANY_NODE, Certificate, Holder, covers
 from holdfast_node.access.permissions import EVERYTHING, Grants, KeyPermissions, keys_of
@@ -284,7 +286,7 @@ class Caller:
 
     def denied(self, what: str, fields: dict[str, Any]) -> HoldfastError:
         """Records in the audit log that a known caller was denied, and returns the error."""
-        who = f"device {self.device!r}" if self.device else f"user {self.name}"
+        who = f"device {logged_device(self.device)}" if self.device else f"user {self._logged_name()}"
         message = f"{who} may not {what}: ask an administrator; `holdfast auth whoami` shows your permissions"
         grants = self._authorizer.identify(self.claim).grants
         if grants is not None and fields.get("namespace") in grants.barred:
@@ -307,7 +309,8 @@ class Caller:
 
     def _refused(self, reason: Reason, message: str, fields: dict[str, Any]) -> HoldfastError:
         if self._authorizer.audit is not None:
-            self._authorizer.audit.record_refusal({**self._who(), **fields, "result": reason.name})
+            record = {**self._who(), **fields, "act": audited_act(fields["act"]), "result": reason.name}
+            self._authorizer.audit.record_refusal(record)
         return error(reason, message)
 
     def enter(self, namespace: str) -> KeyPermissions:
@@ -388,10 +391,19 @@ class Caller:
 
     # ---- records ----
 
+    def _logged_name(self) -> str:
+        """Returns the user's name, or its hash if it is also the name of a device."""
+        identity = self._authorizer.identify(self.claim)
+        return logged_device(identity.name) if identity.is_named_as_device else identity.name
+
     def _who(self) -> dict[str, Any]:
-        who = {"user": self.name, "token": self.claim.token_id or None, "peer": self._credentials.peer}
+        who = {
+            "user": self._logged_name(),
+            "token": self.claim.token_id or None,
+            "peer": self._credentials.peer,
+        }
         if self.device:
-            who["device"] = self.device
+            who["device"] = logged_device(self.device)
         return who | {"certificate": self.keys[0]} if self.keys and not self.has_node_secret else who
 
     def recorder(self, event: str) -> Callable[[dict[str, Any]], None]:

@@ -7,15 +7,14 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
-from copy import deepcopy
 from typing import Any, Final
 
-from google.protobuf.json_format import MessageToDict
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast.errors import HoldfastError
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.types import Outcome
 
+from holdfast_node.access.audited_requests import audited_fields
 from holdfast_node.access.permissions import Grants
 from holdfast_node.access.table import ALL
 from holdfast_node.requests.caller import Caller
@@ -68,8 +67,6 @@ _NOT_RECORDED: Final = _FOR_ANY_USER | _OF_MIRROR_JOBS | _FOR_MONITORS | _FOR_NA
     "Access/GetAccess", "Access/ListUsers", "Access/ListRoles", "Access/ListTokens", "Access/ListRevocations",
     "Backup/WriteRecords", "Rollouts/Get", "Rollouts/List", "Rollouts/Survey", "Rollouts/Step",
 }  # fmt: skip
-REQUEST_BYTES_MAX: Final = 16 << 10
-"""The size above which a request is recorded without its fields."""
 
 
 def authorize(caller: Caller, method: str, request: Any) -> None:
@@ -115,11 +112,7 @@ def recorded(caller: Caller, method: str, request: Any) -> Iterator[None]:
         yield
         return
     record, result = caller.recorder("admin"), "UNKNOWN"
-    if method == "Rollouts/Start":
-        request = _without_values(request)
-    is_small = request.ByteSize() <= REQUEST_BYTES_MAX
-    fields = MessageToDict(request, preserving_proto_field_name=True) if is_small else {}
-    fields.pop("catalog", None)
+    fields = audited_fields(method, request)
     try:
         yield
         result = "OK"
@@ -128,15 +121,3 @@ def recorded(caller: Caller, method: str, request: Any) -> Iterator[None]:
         raise
     finally:
         record({"act": method, "request": fields, "result": result})
-
-
-def _without_values(start: Any) -> Any:
-    """Copies a Rollouts.Start request for the audit log, without its values or a long device list.
-
-    Settings may be secrets, and a long list would leave the record without any fields.
-    """
-    copy = deepcopy(start)
-    copy.plan.ClearField("desired")
-    if copy.ByteSize() > REQUEST_BYTES_MAX:
-        copy.plan.ClearField("devices")
-    return copy

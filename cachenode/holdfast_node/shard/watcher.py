@@ -277,4 +277,4 @@ class Watcher:
 
     def __repr__(self) -> str:
         state = "closed" if self.closed else "live" if self.live else "replaying"
-        return f"<Watcher {self.keys.start!r}..{self.keys.end!r} {state} at {self.cursor}>"
+        return f"<Watcher {state} at {self.cursor}>"

@@ -11,9 +11,10 @@ from __future__ import annotations
 import json
 import logging
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
+from holdfast._shared.logged_keys import logged_key
 from holdfast.shardmap import Shard as MapEntry
 
 from holdfast_node.node.data_directory import DataDirectory
@@ -70,8 +71,11 @@ class Differences:
         odd = sorted(node for node, digest in digests.items() if 2 * votes[digest] <= len(digests))
         if odd and (known is None or (known.group, known.nodes) != (group, odd)):
             start, end = entry.span()
-            new = Difference(group, index, odd, start.hex(), end.hex(), _describe(entry, index, odd))
-            log.error("replica.differs group=%d index=%d nodes=%s: %s", group, index, odd, new.text)
+            new = Difference(
+                group, index, odd, start.hex(), end.hex(), _describe(entry, index, odd, _key_text)
+            )
+            logged = _describe(entry, index, odd, _logged_bound)
+            log.error("replica.differs group=%d index=%d nodes=%s: %s", group, index, odd, logged)
             self._replace({**self.by_group, group: new})
         elif known is not None and not odd:
             log.info("replica.equal_again group=%d index=%d", group, index)
@@ -105,10 +109,10 @@ class Differences:
                 yield "replica_differs_at_index", (group, node), difference.log_index
 
 
-def _describe(entry: MapEntry, index: int, odd: list[int]) -> str:
+def _describe(entry: MapEntry, index: int, odd: list[int], key_text: Callable[[bytes], str]) -> str:
     name = f"placement group {entry.group}"
     if entry.namespace:
-        kind, show = ("keys", _key_text) if entry.units is None else ("hashes", bytes.hex)
+        kind, show = ("keys", key_text) if entry.units is None else ("hashes", bytes.hex)
         start, end = show(entry.range.start), show(entry.range.end)
         keys = f"{kind} from {start or 'the first'} to {end or 'the last'}"
         name = f"shard {entry.group} ({entry.namespace}, {keys})"
@@ -122,3 +126,7 @@ def _describe(entry: MapEntry, index: int, odd: list[int]) -> str:
 
 def _key_text(key: bytes) -> str:
     return repr(key)[1:] if key else ""
+
+
+def _logged_bound(key: bytes) -> str:
+    return logged_key(key) if key else ""

@@ -51,7 +51,7 @@ class Site:
             return rejection
         if self._mode == "auto" and not files.is_public(request):
             try:
-                _check_token(caller, request.path[:200])
+                _check_token(caller, request.path)
             except HoldfastError as exc:
                 return Refusal(401, exc.with_traceback(None))
         return None

@@ -28,3 +28,8 @@ def logged_key(key: bytes, prefix: bytes | None = None) -> str:
         prefix = first_part[0] if first_part else b""
     digest = hashlib.sha256(key).hexdigest()
     return f"{one_line(prefix.decode(errors='backslashreplace'))}#{digest[:HASH_DIGITS]}"
+
+
+def logged_device(name: str) -> str:
+    """Returns `#` and the start of the SHA-256 of a device's name, which is also its key."""
+    return logged_key(name.encode(errors="backslashreplace"), b"")

@@ -1,7 +1,8 @@
 """Sets up the logging of a node or worker to standard error, as text or as JSON.
 
 A message has the form `component.event key=value`. JSON output is one object on each line with the fields
-time, level, logger and message. Neither form shows secrets.
+time, level, logger and message. Neither form shows secrets, or what an exception or a library may quote of
+keys and values.
 """
 
 from __future__ import annotations
@@ -10,22 +11,38 @@ import contextlib
 import json
 import logging
 import os
+import re
 import select
 import stat
 import sys
 import time
 from collections.abc import Callable
+from typing import Final
 
 from holdfast._redaction import redact
+from holdfast._shared.logged_errors import logged_error, logged_traceback
 
 READER_TIMEOUT_S = 0.1
 EXIT_TIMEOUT_S = 2.0
+OWN_LOGGERS: Final = ("holdfast", "holdfast_raft", "holdfast_node", "holdfast_worker")
+# asyncio follows its own words with the arguments of a callback, or the result of a task.
+_ASYNCIO_DETAILS: Final = re.compile(r"[(<\n].*", re.DOTALL)
 
 
 class _RedactingFormatter(logging.Formatter):
     def __init__(self, hide: Callable[[str], str] = redact) -> None:
         super().__init__()
         self.hide = hide
+
+    def message_of(self, record: logging.LogRecord) -> str:
+        """Returns the record's message. Libraries pass any exception to their loggers, so those are cut."""
+        if record.name == "asyncio":
+            return _ASYNCIO_DETAILS.sub("", record.getMessage())
+        is_own = record.name.partition(".")[0] in OWN_LOGGERS
+        if is_own or not record.args or not isinstance(record.args, tuple):
+            return record.getMessage()
+        arguments = (logged_error(each) if isinstance(each, BaseException) else each for each in record.args)
+        return str(record.msg) % tuple(arguments)
 
 
 class JsonFormatter(_RedactingFormatter):
@@ -36,10 +53,10 @@ class JsonFormatter(_RedactingFormatter):
             "time": _utc(record.created),
             "level": record.levelname.lower(),
             "logger": record.name,
-            "message": self.hide(record.getMessage()),
+            "message": self.hide(self.message_of(record)),
         }
-        if record.exc_info:
-            document["exception"] = self.hide(self.formatException(record.exc_info))
+        if record.exc_info and record.exc_info[1]:
+            document["exception"] = self.hide(logged_traceback(record.exc_info[1]))
         return json.dumps(document)
 
 
@@ -47,9 +64,9 @@ class TextFormatter(_RedactingFormatter):
     """Formats a record as time, level, logger and message."""
 
     def format(self, record: logging.LogRecord) -> str:
-        line = f"{_utc(record.created)} {record.levelname:<7} {record.name} {record.getMessage()}"
-        if record.exc_info:
-            line += "\n" + self.formatException(record.exc_info)
+        line = f"{_utc(record.created)} {record.levelname:<7} {record.name} {self.message_of(record)}"
+        if record.exc_info and record.exc_info[1]:
+            line += "\n" + logged_traceback(record.exc_info[1])
         return self.hide(line)
 
 
@@ -111,8 +128,12 @@ def set_up(level: str, form: str, *, process: str = "node", hide: Callable[[str]
     handler.setFormatter(JsonFormatter(hide) if form == "json" else TextFormatter(hide))
     root = logging.getLogger()
     root.handlers[:] = [handler]
-    root.setLevel(level.upper())
+    least = logging.getLevelNamesMapping()[level.upper()]
+    root.setLevel(max(least, logging.WARNING))  # below that, libraries log headers, queries and rows
+    for name in OWN_LOGGERS:
+        logging.getLogger(name).setLevel(least)
     sys.excepthook = lambda *exc_info: root.critical("%s.crashed", process, exc_info=exc_info)
+    sys.unraisablehook = lambda failed: root.error("%s.error_ignored", process, exc_info=failed.exc_value)
 
 
 def _utc(seconds: float) -> str:

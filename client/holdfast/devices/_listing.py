@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final
 
 from holdfast._session.binding import Binding
 from holdfast._shared.documents import listing
 from holdfast._shared.documents.search import Tally
+from holdfast._shared.logged_keys import logged_device
 from holdfast._shared.text import count_text
 from holdfast.devices._results import Doubt, doubt_of
 from holdfast.keys import KeyRange
@@ -38,9 +40,17 @@ async def pages_of(ask: Ask, request: Any, binding: Binding | None = None) -> As
 
 def warn_of_patterns(chosen: pb.DeviceSelection) -> None:
     """Warns if a selection that matched nothing contains a `*`, which is legal in names but no wildcard."""
-    for given in (chosen.prefix, *chosen.labels.values()):
+    labels = {f"label {name}": given for name, given in chosen.labels.items()}
+    for what, given in {"prefix": chosen.prefix, **labels}.items():
         if "*" in given:
-            log.warning("no device was found. %r is not a pattern: its * matches only a literal *", given)
+            log.warning("no device was found. The %s is not a pattern: its * matches only a literal *", what)
+
+
+def _log_doubt(doubt: Doubt) -> None:
+    """Logs a doubt with its field, but without the values of the condition and of the device."""
+    field = re.split(r"[^\w/.-]", doubt.about, maxsplit=1)[0]
+    text = "%s is %s on %s, such as %s. Pass `on_doubt` for the details"
+    log.warning(text, field, doubt.kind, count_text(doubt.count, "device"), logged_device(doubt.device))
 
 
 def log_scan(tally: Tally) -> None:
@@ -82,4 +92,4 @@ class Listing:
             if on_doubt is not None:
                 on_doubt(doubt)
             elif doubt.kind != "missing" or not self._has_found:
-                log.warning("%s", doubt)
+                _log_doubt(doubt)

@@ -30,6 +30,8 @@ from holdfast._session.session import Session
 from holdfast._shared import retry, system
 from holdfast._shared.documents.methods import WRITES
 from holdfast._shared.documents.walk import shard_ranges
+from holdfast._shared.logged_errors import logged_error
+from holdfast._shared.logged_keys import logged_device
 from holdfast._shared.network.transport_error import TransportError
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
@@ -312,6 +314,6 @@ class RemoteDevices:
             if failure.reason is not Reason.BUSY:  # a node that was out of reach may be back
                 now = asyncio.get_running_loop().time()
                 session.streams.connect(session.router.unconnected(session.map.shards, now))
-            log.info("the watch of %r resumes: %s", name, failure)
+            log.info("the watch of device %s resumes: %s", logged_device(name), logged_error(failure))
             tried.add(address)
             await asyncio.sleep(pause_ms / 1000)

@@ -13,6 +13,7 @@ from holdfast_raft.consensus.context import GroupContext, GroupView
 from holdfast_raft.consensus.engine import REGULAR
 from holdfast_raft.consensus.proposals import Applied, AppliedWaits, Proposal, Proposals, answer
 from holdfast_raft.errors import StoppedMidway
+from holdfast_raft.state_machine import why_not_applied
 
 logger = logging.getLogger(__name__)
 
@@ -58,7 +59,8 @@ class Applier:
                     result = group.machine.apply(index, term, command[1:], proposal and proposal.context)
                 except Exception as error:
                     logger.exception("group %d: entry %d cannot be applied", group.id, index)
-                    self._fail(f"entry {index} of term {term} cannot be applied: {error}", proposal)
+                    why = why_not_applied(error)
+                    self._fail(f"entry {index} of term {term} cannot be applied: {why}", proposal)
                     return 0
             engine.applied_index = index  # before any callback runs (D16)
             if proposal is not None:

@@ -547,7 +547,7 @@ class Group:
     def fail(self, defect: Exception) -> None:
         """Logs a defect and stops this replica. The node's other groups continue."""
         logger.error("group %d failed", self.id, exc_info=defect)
-        self.stop(f"a defect in this replica, please report it: {defect!r}")
+        self.stop(f"a defect in this replica, please report it: {type(defect).__name__}")
 
     def _commit(self, leadership: Leadership) -> None:
         before = self.engine.commit_index

@@ -30,7 +30,7 @@ from holdfast_raft.consensus.log import Journal, LogPosition
 from holdfast_raft.platform.runner import RunJob
 from holdfast_raft.snapshots.files import SnapshotWriter
 from holdfast_raft.snapshots.transfer import ChunkWriter, SnapshotCapture
-from holdfast_raft.state_machine import Builder, CorruptImage, StateMachine
+from holdfast_raft.state_machine import Builder, CorruptImage, StateMachine, why_not_applied
 from holdfast_raft.transport.messages import CopyChunk, CopyEntries, CopyPull, CopyRefused
 from holdfast_raft.wal.wal import RecoveredGroup, Wal
 
@@ -393,7 +393,7 @@ class Copy:
                 "group %d: entry %d of group %d cannot be applied", self.group, index, self.source
             )
             self.failed = True
-            self.stall_reason = f"entry {index} of term {term} cannot be applied: {error}"
+            self.stall_reason = f"entry {index} of term {term} cannot be applied: {why_not_applied(error)}"
             self._cancel_taking()
         return not (self.ended or self.failed)
 

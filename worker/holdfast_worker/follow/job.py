@@ -48,7 +48,7 @@ async def work(run: Run) -> None:
             finally:
                 await pages.close()
         except Unusable as error:
-            raise RetryError(str(error)) from None
+            raise RetryError(str(error), logged=error.logged) from None
         except Changed:
             await asyncio.sleep(BUSY_PAUSE_S)
 

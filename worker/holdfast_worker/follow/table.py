@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.jobs.tables import Settings
 
-from holdfast_worker.connections import Unusable, interrupt, supported_url
+from holdfast_worker.connections import Unusable, database_failure, interrupt, supported_url
 from holdfast_worker.follow import mapping
 from holdfast_worker.follow.dialect import PARAMETER, Dialect, quoted
 from holdfast_worker.follow.postgresql import Postgresql
@@ -271,7 +271,7 @@ class Table:
                 raise Unusable(f"cannot connect to the database: {self._dialect.cause(error)}") from None
             what = what or f"cannot follow table {self._settings.table}"
             if not self._dialect.is_lock(error):
-                raise Unusable(f"{what}: {self._dialect.cause(error)}") from None
+                raise database_failure(what, self._dialect.cause(error), error) from None
             self.close()
             raise Locked(f"{what}: another transaction keeps a table locked") from None
 

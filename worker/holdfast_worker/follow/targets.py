@@ -14,6 +14,7 @@ from holdfast._shared.cached_values import stored_key
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
 from holdfast._shared.device_values import record_in
 from holdfast._shared.documents import patches, rows
+from holdfast._shared.logged_keys import logged_key
 from holdfast._shared.row_errors import RowError
 from holdfast._shared.text import one_line, text_of
 from holdfast._shared.threads import in_new_thread
@@ -139,10 +140,15 @@ class Keys:
         async for items in self._pages():
             if permanent := [item.key for item in items if not item.ttl_ms]:
                 raise StoppedError(
-                    f"the job would delete all keys at {self._prefix!r}, but those without a TTL, such as"
-                    f" {permanent[0][:80]!r}, may be no copies: choose a --prefix that only the cache uses,"
-                    " or delete those keys first"
+                    self._not_copies(repr(permanent[0][:80])),
+                    logged=self._not_copies(logged_key(permanent[0], self._prefix.encode())),
                 )
+
+    def _not_copies(self, example: str) -> str:
+        return (
+            f"the job would delete all keys at {self._prefix!r}, but those without a TTL, such as {example},"
+            " may be no copies: choose a --prefix that only the cache uses, or delete those keys first"
+        )
 
     async def clear(self, confirmed: int) -> tuple[int, int]:
         """Deletes the copies, and the other keys too if at most `confirmed`. Returns how many go and stay."""

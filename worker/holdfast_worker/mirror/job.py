@@ -12,6 +12,7 @@ import time
 from typing import Any, Final
 
 from holdfast._shared import retry
+from holdfast._shared.logged_errors import logged_error
 from holdfast.changes._results import Backlog, backlog_of
 from holdfast.errors import HoldfastError, MethodNotSupportedError
 from holdfast.v1 import placement_pb2, types_pb2
@@ -63,7 +64,8 @@ class _Job:
                     await self._follow(Side(client))
             except HoldfastError as error:
                 if await self._is_following():
-                    raise RetryError(f"cannot follow {self._run.job.destination}: {error}") from None
+                    what = f"cannot follow {self._run.job.destination}"
+                    raise RetryError(f"{what}: {error}", logged=f"{what}: {logged_error(error)}") from None
         unmeasured: dict[str, Any] = {"done": None, "total": None, "lag_s": None}
         while why := await self._announce_successor():
             self._run.report(doing="waiting for the old primary", details={"problem": why}, **unmeasured)

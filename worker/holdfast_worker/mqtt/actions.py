@@ -19,6 +19,8 @@ from holdfast._shared import retry
 from holdfast._shared.documents import checks, patches
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.patches import Json
+from holdfast._shared.logged_errors import logged_error
+from holdfast._shared.logged_keys import logged_device
 from holdfast.errors import ConditionFailedError, HoldfastError, MethodNotSupportedError, Reason
 from holdfast.v1 import devices_pb2 as pb
 
@@ -98,7 +100,7 @@ class Actions:
             except (Rejected, RetryError):
                 raise
             except Exception:  # otherwise the broker would redeliver this request and end every attempt
-                log.exception("mqtt.defect device=%r", address.device)
+                log.exception("mqtt.defect device=%s", logged_device(address.device))
                 raise Rejected(500, "Internal service failure") from None
             await asyncio.sleep(PAUSE_S)
 
@@ -302,5 +304,5 @@ def _rejection_of(error: HoldfastError, device: str) -> Rejected:
         return Rejected(code, text, error.message)
     if error.reason is Reason.READ_ONLY:
         return Rejected(403, "Forbidden", "this region only mirrors the documents")
-    log.warning("mqtt.failed device=%r problem=%r", device, str(error))
+    log.warning("mqtt.failed device=%s problem=%r", logged_device(device), logged_error(error))
     return Rejected(500, "Internal service failure", f"the cluster has answered {error.reason.name}")

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from holdfast._shared.logged_errors import logged_error
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 from paho.mqtt.reasoncodes import ReasonCode
@@ -25,6 +26,7 @@ from paho.mqtt.reasoncodes import ReasonCode
 from holdfast_worker.destinations import Broker
 from holdfast_worker.mqtt import packets
 from holdfast_worker.mqtt.expiries import record_certificate
+from holdfast_worker.mqtt.topics import logged_topic
 from holdfast_worker.run import RetryError
 
 RESPONSE_S: Final = 10
@@ -213,7 +215,9 @@ class Connection(asyncio.Protocol):
                 at = end
         except Exception as error:  # noqa: BLE001 - Paho raises many kinds for properties that are not MQTT's
             self._fail(
-                f"has sent what the bridge cannot read: {error!r}" if self._sent_max else _CLOSED_AT_ONCE
+                f"has sent what the bridge cannot read: {logged_error(error)}"
+                if self._sent_max
+                else _CLOSED_AT_ONCE
             )
         del unread[: len(unread) if self._failure.done() else at]
         if self._link is not None and time.monotonic() > began + TURN_S:
@@ -281,7 +285,8 @@ class Connection(asyncio.Protocol):
         """
         acked: asyncio.Future[bool] = self._loop.create_future()
         if (size := len(topic.encode()) + len(payload) + HEADER_BYTES) > self._bytes_max:
-            log.warning("mqtt.too_large topic=%r bytes=%d broker_allows=%d", topic, size, self._bytes_max)
+            text = "mqtt.too_large topic=%r bytes=%d broker_allows=%d"
+            log.warning(text, logged_topic(topic), size, self._bytes_max)
             acked.set_result(False)
         else:
             self._unsent.append((topic, payload, acked))
@@ -315,10 +320,10 @@ class Connection(asyncio.Protocol):
         cause = _name(packets.PUBACK, code) if code >= packets.FAILURE else ""
         if cause and code not in _MESSAGE_REFUSALS:
             advice = ". Check the permissions of the bridge's user" if code == _NOT_AUTHORIZED else ""
-            self._fail(f"refuses a message to {topic[:200]}: {cause}{advice}")
+            self._fail(f"refuses a message to {logged_topic(topic)}: {cause}{advice}")
             return
         if cause:
-            log.warning("mqtt.refused topic=%r bytes=%d cause=%r", topic[:200], size, cause)
+            log.warning("mqtt.refused topic=%r bytes=%d cause=%r", logged_topic(topic), size, cause)
         if acked is not None and not acked.cancelled():
             acked.set_result(not cause and code != packets.NO_SUBSCRIBERS)
         self._send()

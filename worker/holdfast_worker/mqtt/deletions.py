@@ -19,6 +19,8 @@ from holdfast import Client, Level
 from holdfast._admin.clients import call_devices, has_tombstone
 from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast._shared.documents.document import Document
+from holdfast._shared.logged_errors import logged_error
+from holdfast._shared.logged_keys import logged_device
 from holdfast.errors import HoldfastError
 from holdfast.v1 import devices_pb2 as pb
 
@@ -80,7 +82,7 @@ class Deletions:
         try:
             await work()
         except HoldfastError as error:
-            log.warning("mqtt.failed device=%r problem=%r", device, str(error))
+            log.warning("mqtt.failed device=%s problem=%r", logged_device(device), logged_error(error))
         finally:
             del self._checks[device]
 

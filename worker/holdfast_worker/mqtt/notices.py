@@ -27,6 +27,7 @@ from holdfast._shared import retry
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.document import Document, receipt_id
 from holdfast._shared.documents.patches import Json, Path
+from holdfast._shared.logged_errors import logged_error
 from holdfast._shared.revised import ending_with
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import devices_pb2 as pb
@@ -376,7 +377,9 @@ class Notices:
             except HoldfastError as error:
                 if not retry.is_transient(error.reason):
                     raise
-                log.warning("mqtt.resend_waits namespace=%s problem=%r", self._client.namespace, str(error))
+                log.warning(
+                    "mqtt.resend_waits namespace=%s problem=%r", self._client.namespace, logged_error(error)
+                )
                 await asyncio.sleep(PAUSE_S)
             else:
                 return

@@ -24,6 +24,7 @@ from holdfast._admin.clients import call_devices
 from holdfast._shared.documents.connections import REJECTION_CHARS_MAX, RUN
 from holdfast._shared.documents.notes import EVENTS_MAX
 from holdfast._shared.documents.store import BRIDGE_KEY
+from holdfast._shared.logged_keys import logged_device
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import devices_pb2 as pb
 
@@ -237,7 +238,9 @@ class Presence:
             self._departures.pop(name, None)
         if not version and device.is_rejected and self._logs < LOGS_MAX:
             self._logs += 1
-            log.warning("mqtt.rejected device=%r cause=%r", name[:200], device.rejection)
+            code = device.rejection.partition(" ")[0]  # the rest may quote the request
+            text = "mqtt.rejected device=%s code=%s: `holdfast job show %s` explains the last rejection"
+            log.warning(text, logged_device(name), code, self._run.job.path)
         return True
 
     # ---- the key that makes the notes valid ----

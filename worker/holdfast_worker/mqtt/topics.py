@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple
 from urllib.parse import quote, unquote
 
+from holdfast._shared.logged_keys import logged_device, logged_key
+
 KIND: Final = "mqtt"
 DEFAULT_PREFIX: Final = "$aws/things"
 PREFIX_BYTES_MAX: Final = 256
@@ -23,6 +25,7 @@ NOBODY: Final = "%"
 _NONCHARACTERS: Final = "".join(chr(plane << 16 | last) for plane in range(17) for last in (0xFFFE, 0xFFFF))
 _SPECIAL: Final = re.compile(f"[%/+#\0-\x1f\x7f-\x9f\ufdd0-\ufdef{_NONCHARACTERS}]")
 _NAMED: Final = re.compile(r"([^/]+)/([A-Za-z0-9:_$-]{1,64})")
+_TOPIC: Final = re.compile(r"(.*)/([^/]*)/shadow/(?:name/([^/]*)/)?([a-z]+(?:/[a-z]+)?)", re.DOTALL)
 
 
 def spelling(device: str) -> str:
@@ -49,6 +52,14 @@ class Address(NamedTuple):
     @property
     def device(self) -> str:
         return self.thing + ("" if self.shadow is None else f"/{self.shadow}")
+
+
+def logged_topic(topic: str) -> str:
+    """Returns a topic with the hash of its device in place of the names of the thing and the shadow."""
+    if (parts := _TOPIC.fullmatch(topic)) is None:
+        return logged_key(topic.encode())
+    prefix, level, shadow, action = parts.groups()
+    return f"{prefix}/{logged_device(Address(level, action, shadow).device)}/shadow/{action}"
 
 
 @dataclass(frozen=True)

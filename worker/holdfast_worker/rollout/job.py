@@ -83,7 +83,8 @@ class Rollout:
             self._plan = json_format.ParseDict(self._settings.plan, RolloutPlan(), ignore_unknown_fields=True)
             self._state = msgspec.convert(run.state or first, State)
         except (json_format.Error, msgspec.ValidationError) as error:
-            raise StoppedError(f"its plan or state is damaged: {error}. Delete the job") from None
+            what = "its plan or state is damaged"
+            raise StoppedError(f"{what}: {error}. Delete the job", logged=what) from None
         self._clock = asyncio.get_running_loop().time
         self._pace, self._give_at = Pace(self._plan, self._clock), 0.0
         self._must_count_refusals, self._refusals_stage = False, 0  # the last stage that has counted them

@@ -20,6 +20,7 @@ from holdfast._shared.documents import patches, rows
 from holdfast._shared.documents.marks import is_new
 from holdfast._shared.documents.selection import DAMAGE, reader_of
 from holdfast._shared.documents.store import BRIDGE_KEY, SCHEMA_KEY
+from holdfast._shared.logged_errors import logged_error
 from holdfast._shared.rollouts import mark_id
 from holdfast.errors import HoldfastError
 from holdfast.types import Event
@@ -166,7 +167,9 @@ class Feed:
                     async with client.watch(with_previous=True) as watch:
                         await self._follow(watch)
                 except HoldfastError as error:
-                    log.warning("rollout.polls namespace=%s problem=%r", client.namespace, str(error))
+                    log.warning(
+                        "rollout.polls namespace=%s problem=%r", client.namespace, logged_error(error)
+                    )
                 except Exception:  # the rollouts poll until the next watch, and so miss nothing
                     log.exception("rollout.watch_failed namespace=%s", client.namespace)
                 await asyncio.sleep(RETRY_S)

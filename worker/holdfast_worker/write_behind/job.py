@@ -50,7 +50,7 @@ async def work(run: Run) -> None:
             # In Python 3.11.2, a TaskGroup that fails breaks all later timeouts of its task.
             await asyncio.create_task(job.run())
     except Unusable as error:
-        raise RetryError(str(error)) from None
+        raise RetryError(str(error), logged=error.logged) from None
     except HoldfastError as error:
         if error.reason not in _GAPS:
             raise

@@ -17,7 +17,7 @@ from typing import Any, Final, get_args
 import sqlalchemy as sql
 from holdfast._shared.jobs.entries import decoded
 
-from holdfast_worker.connections import Unusable, interrupt, supported_url
+from holdfast_worker.connections import Unusable, database_failure, interrupt, supported_url
 from holdfast_worker.write_behind.database import layout, merging, risks
 from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Rejected
 from holdfast_worker.write_behind.database.links import Name
@@ -271,7 +271,7 @@ class Table:
             yield
         except sql.exc.DBAPIError as error:
             what = what or f"cannot write table {self.mapping.label}"
-            raise Unusable(f"{what}: {self._dialect.cause(error.orig)}") from None
+            raise database_failure(what, self._dialect.cause(error.orig), error) from None
 
 
 def _dialect_of(text: str, mapping: Mapping, creates: bool) -> Dialect:

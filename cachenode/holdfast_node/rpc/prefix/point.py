@@ -99,9 +99,7 @@ def decode(subject: Subject, data: bytes) -> Parts:
         raise _refused(f"belongs to cluster {point.cluster_id[:80]!r}, but this is {ours.cluster_id!r}")
     if point.subject != ours.subject:
         kind = "key" if subject.is_exact else "prefix"
-        raise _refused(
-            f"does not belong to the {kind} {subject.prefix[:40]!r} in namespace {subject.namespace!r}"
-        )
+        raise _refused(f"does not belong to this {kind} in namespace {subject.namespace!r}")
     if other := other_origin("", point.incarnation, "", ours.incarnation):
         raise compacted(f"the point is from {other}")
     if point.units != ours.units:

@@ -25,28 +25,28 @@ def check_value(key: bytes, value: bytes | None, ttl_ms: int) -> None:
     """
     device = key.removeprefix(DELETED_PREFIX)
     if value is None:
-        raise _refusal(key, "and cannot be computed")
+        raise _refusal("and cannot be computed")
     if key == SCHEMA_KEY:
         _check_schema(value)
     elif key == BRIDGE_KEY:
         if len(value) < connections.RUN.size or not ttl_ms:
-            raise _refusal(key, "and only an MQTT bridge writes it")
+            raise _refusal("and only an MQTT bridge writes it")
     elif not device or device[0] == FIRST_BYTE:
         if value:
-            raise _refusal(key, "and has no value")
+            raise _refusal("and has no value")
     elif not version_in(value):
-        raise _refusal(key, "and holds the version of a deleted device")
+        raise _refusal("and holds the version of a deleted device")
 
 
 def _check_schema(value: bytes) -> None:
     advice = "Set the schema with `holdfast device schema -n NAMESPACE --file`"
     if (text := schema_in(value)).encode() != value:
-        raise _refusal(SCHEMA_KEY, f"and holds a JSON Schema of up to 64 KiB in UTF-8. {advice}")
+        raise _refusal(f"and holds a JSON Schema of up to 64 KiB in UTF-8. {advice}")
     try:
         schema.check_loaded(text)
     except InvalidError as fault:
-        raise _refusal(SCHEMA_KEY, f"and holds a JSON Schema ({fault.message}). {advice}") from None
+        raise _refusal(f"and holds a JSON Schema ({fault.message}). {advice}") from None
 
 
-def _refusal(key: bytes, rule: str) -> HoldfastError:
-    return invalid("value", f"the key {repr(key[:80])[1:]} is reserved for devices, {rule}")
+def _refusal(rule: str) -> HoldfastError:
+    return invalid("value", f"this key is reserved for devices, {rule}")

@@ -163,7 +163,7 @@ class PageServer:
         try:
             return await _completed(self._page_of(PageRequest(path, headers, peer, is_tls)))
         except Exception:
-            log.exception("http.page_failed path=%s", path)
+            log.exception("http.page_failed")
             return text(500, "this page failed; see the log")
 
 

@@ -103,7 +103,7 @@ def key_range(
         return KeyRange.of_prefix(_bound(prefix, "range.prefix"))
     bounds = KeyRange(_bound(start, "range.start"), _bound(end, "range.end"))
     if bounds.is_empty():
-        raise invalid("range.end", f"the end {bounds.end!r} must be after the start {bounds.start!r}")
+        raise invalid("range.end", "the end must be after the start")
     return bounds
 
 

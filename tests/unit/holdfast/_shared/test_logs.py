@@ -7,7 +7,10 @@ import logging
 import subprocess
 import sys
 
+import pytest
+from holdfast._shared.logged_errors import ExplainedError
 from holdfast._shared.logs import JsonFormatter, TextFormatter
+from holdfast.errors import Reason, error
 
 
 def record(message: str, *, failed: bool = False) -> logging.LogRecord:
@@ -37,15 +40,58 @@ def test_a_json_line_is_one_object() -> None:
     found = json.loads(line)
     assert "\n" not in line
     assert (found["level"], found["message"]) == ("info", 'quote " and\nbreak a b')
-    assert "on purpose" in found["exception"]
+    assert found["exception"].endswith("\nValueError")
 
 
 def test_neither_form_shows_a_secret() -> None:
     """Not in a stack either."""
     made = record("rpc.failed %s https://me:hunter2@host")
-    made.exc_info = (ValueError, ValueError("password=hunter2"), None)
+    made.exc_info = (OSError, OSError("password=hunter2"), None)
 
     assert "hunter2" not in TextFormatter().format(made) + JsonFormatter().format(made)
+
+
+KEY = "user/anna"
+
+
+def caused(failure: BaseException, cause: BaseException) -> BaseException:
+    failure.__cause__ = cause
+    return failure
+
+
+@pytest.mark.parametrize(
+    ("failure", "shown"),
+    [
+        (KeyError(KEY), "KeyError"),
+        (caused(RuntimeError(KEY), AssertionError(KEY)), "AssertionError"),
+        (ExceptionGroup(KEY, [UnicodeDecodeError("ascii", KEY.encode(), 0, 1, KEY)]), "UnicodeDecodeError"),
+        (error(Reason.INVALID, KEY, field="desired"), "INVALID: desired"),
+        (ExplainedError(f"cannot store {KEY}", logged="cannot store a row"), "cannot store a row"),
+        (caused(ValueError(KEY), error(Reason.NO_QUORUM, "node 2 is down")), "NO_QUORUM: node 2 is down"),
+        (caused(ValueError(KEY), OSError(28, "No space left")), "No space left"),
+    ],
+)
+def test_a_stack_has_only_the_messages_that_cannot_quote_data(failure, shown) -> None:
+    made = record("rpc.failed %s")
+    made.exc_info = (type(failure), failure, None)
+
+    for line in (TextFormatter().format(made), JsonFormatter().format(made)):
+        assert shown in line
+        assert KEY not in line
+
+
+@pytest.mark.parametrize(
+    ("logger", "message", "arguments", "shown"),
+    [
+        ("asyncio", f"Exception in callback put({KEY!r})\nhandle: {KEY}", (), "Exception in callback put"),
+        ("asyncio", f"Task exception was never retrieved\nfuture: {KEY}", (), "never retrieved"),
+        ("psycopg", "error ignored in %s: %s", ("rollback", ValueError(KEY)), "in rollback: ValueError"),
+    ],
+)
+def test_a_line_of_a_library_has_no_arguments_of_calls_or_errors(logger, message, arguments, shown) -> None:
+    made = logging.LogRecord(logger, logging.ERROR, "f.py", 1, message, arguments, None)
+
+    assert TextFormatter().format(made).endswith(shown)
 
 
 LOGS_A_LOT = """
@@ -53,11 +99,12 @@ import logging
 from holdfast._shared import logs
 logs.set_up("info", "json")
 for _ in range(300):
-    logging.info("x" * 9000)
+    logging.getLogger("hpack").info("a header")
+    logging.warning("x" * 9000)
 print("not blocked", flush=True)
 input()
 logs.READER_TIMEOUT_S = 60
-logging.info("last")
+logging.getLogger("holdfast_node.x").info("last")
 """
 
 

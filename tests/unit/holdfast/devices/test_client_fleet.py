@@ -32,7 +32,7 @@ def test_a_listing_reports_devices_whose_conditions_cannot_be_evaluated(client, 
     assert not [*client.devices.list(where=["reported/firmware<1.2", "delta/on=false"])]
     assert not caplog.text
     assert not [*client.devices.list("f", where="reported/firmware<1.2")]
-    assert "1 device left out" in caplog.text
+    assert "reported/firmware is incomparable on 1 device" in caplog.text
 
 
 def test_a_page_goes_on_while_it_is_empty_and_has_time(client, monkeypatch):
@@ -51,7 +51,7 @@ def test_a_misspelled_field_that_matches_no_device_is_reported(client, caplog):
     assert [*client.devices.list("", where="reported/firmware!=null")]
     assert not caplog.text
     assert not [*client.devices.list(where="reported/firmwre<1.2")]
-    assert "8 devices left out without this field" in caplog.text
+    assert "reported/firmwre is missing on 8 devices" in caplog.text
 
 
 def test_a_pattern_that_matches_no_device_is_reported(client, caplog):

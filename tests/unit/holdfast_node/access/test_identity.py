@@ -15,6 +15,7 @@ from holdfast_node.network.certificates import NodeCertificates, try_openssl
 from holdfast_raft.transport.handshake_codec import Hello
 
 from tests.certificates import CLIENT, HERE, SERVER, issue
+from tests.hashed_keys import hashed
 from tests.one_node import config_of
 from tests.wall_clock import system_ahead
 
@@ -79,7 +80,7 @@ def test_a_subject_that_names_no_user_is_told_so(company, names):
     holder = company.holder(*names, usages=[CLIENT], hosts=hosts)
 
     assert (holder.name, holder.is_blocked) == (ANONYMOUS, False)
-    assert (f"common name {names[-1]!r}" if names else "no common name") in holder.error_message
+    assert (f"common name {hashed(names[-1])}" if names else "no common name") in holder.error_message
 
 
 def test_the_port_for_nodes_needs_both_usages_too(company):

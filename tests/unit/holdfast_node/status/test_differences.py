@@ -9,6 +9,8 @@ from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.node.hints import DIFFERENCES
 from holdfast_node.status.differences import Differences
 
+from tests.hashed_keys import hashed
+
 EQUAL, ODD = {1: "a", 2: "a", 3: "a"}, {1: "a", 2: "b", 3: "a"}
 
 
@@ -36,7 +38,8 @@ def test_a_difference_names_group_keys_index_and_nodes_and_is_logged_once(direct
         results.record(shard(2, b"a\n", b"m"), index, digests, 0)
     (problem,) = results.problems()
     assert f"shard 2 (default, keys from 'a\\n' to 'm') differs {words}" in problem
-    assert caplog.text.count(problem) == 1
+    start, end = hashed("a\n"), hashed("m")
+    assert caplog.text.count(f"keys from {start} to {end}) differs {words}") == 1
 
 
 def test_a_difference_outlasts_a_restart_and_a_split(directory):

@@ -285,7 +285,7 @@ def test_a_defect_in_a_state_machine_stops_only_its_replica() -> None:
     leader.driver.mark(leader.group(2))
     cluster.world.run_for(0.1)
 
-    assert "planted" in leader.group(2).stopped
+    assert leader.group(2).stopped.endswith("please report it: RuntimeError")
     assert isinstance(cluster.write(b"w", group=3), Applied)
 
 
@@ -307,7 +307,7 @@ def test_a_replica_that_cannot_apply_an_entry_stops_before_the_proposer_is_answe
     assert cluster.world.run_until(lambda: len(happened) == 3, 1)
 
     assert [type(each) for each in happened] == [str, Stopped, StoppedMidway]
-    assert "cannot be applied: poison" in group.stopped
+    assert "cannot be applied: ValueError" in group.stopped
 
 
 def test_a_replica_that_stops_closes_its_machine_before_any_callback() -> None:

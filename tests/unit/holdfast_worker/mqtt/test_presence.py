@@ -80,7 +80,7 @@ async def test_a_note_changes_nothing_else_and_creates_no_document(bridge, caplo
     assert (after.connection.state, after.connection.rejection) == ("connected", "400 no state")
     assert (after, after.version, after.desired.point) == (before, before.version, before.desired.point)
     assert await bridge.client.devices.get("stranger") is None
-    assert caplog.messages == ["mqtt.rejected device='stranger' cause='400 no state'"]
+    assert [line.partition(":")[0] for line in caplog.messages] == ["mqtt.rejected device=#8aca4f36 code=400"]
 
 
 @with_bridge

@@ -301,11 +301,13 @@ class Claim:
         if listed:
             count = "more than " * (len(unclear) > len(listed)) + count_text(len(listed), "key")
             some = ", ".join(key[:40] for key in list(state.unclear)[:3]) + ", ..." * (len(listed) > 3)
-            raise StoppedError(
-                f"it cannot decide which side is right for {count} ({some}), and stores nothing. `holdfast"
-                f" write-behind resolve {self._run.job.path}` compares again and lists them. Correct the keys"
-                " or rows that you know, and add --unclear cache|database for the others"
+            what = f"it cannot decide which side is right for {count}"
+            advice = (
+                f"and stores nothing. `holdfast write-behind resolve {self._run.job.path}` compares again and"
+                " lists them. Correct the keys or rows that you know, and add --unclear cache|database for"
+                " the others"
             )
+            raise StoppedError(f"{what} ({some}), {advice}", logged=f"{what}, {advice}")
 
     # ---- the notes ----
 

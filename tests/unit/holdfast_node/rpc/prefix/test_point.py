@@ -41,7 +41,7 @@ def test_a_stored_point_keeps_its_meaning() -> None:
     [
         ({"cluster_id": "another"}, Reason.INVALID, "belongs to cluster 'test', but this is 'another'"),
         ({"namespace": "another"}, Reason.INVALID, "in namespace 'another'"),
-        ({"prefix": b"p"}, Reason.INVALID, "does not belong to the prefix b'p'"),
+        ({"prefix": b"p"}, Reason.INVALID, "does not belong to this prefix"),
         ({"incarnation": 8}, Reason.COMPACTED, "created again as 8"),
         ({"units": HASHED.units}, Reason.COMPACTED, "deleted and created again"),
     ],

@@ -196,12 +196,12 @@ def test_a_wrong_request_is_refused_with_its_cause(tmp_path: Path) -> None:
             (
                 {"prefix": b"b", "point": point},
                 "INVALID_ARGUMENT",
-                "point does not belong to the prefix b'b'",
+                "point does not belong to this prefix",
             ),
             (
                 {"prefix": b"a", "exact": True, "point": point},
                 "INVALID_ARGUMENT",
-                "does not belong to the key b'a'",
+                "does not belong to this key",
             ),
             ({"exact": True}, "INVALID_ARGUMENT", "prefix is empty"),
             ({"point": b"garbage"}, "INVALID_ARGUMENT", "point is damaged"),
