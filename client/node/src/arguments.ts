@@ -2,7 +2,7 @@
 import { setMaxListeners } from "node:events";
 import { isUint8Array } from "node:util/types";
 import { toError } from "./errors";
-import { withBigints } from "./exact-json";
+import { InexactError, withBigints } from "./exact-json";
 import type { Bytes } from "./types";
 import type { Binary } from "./wire/protobuf";
 
@@ -13,15 +13,19 @@ export type Checked<Known extends Checks> = { [Name in keyof Known]?: ReturnType
 
 export const KEY_BYTES_MAX = 1024;
 export const VALUE_BYTES_MAX = 2 ** 20;
+export const TTL_MS_MIN = 10;
+export const TTL_MS_MAX = 315_360_000_000;
 /** `ifRevision: item?.revision` must not become a write without a condition. */
 const NEVER_UNDEFINED = new Set(["ifRevision", "ifVersion", "rowVersion"]);
+const SECRET_ARGUMENTS = new Set(["key", "keys", "value", "device"]);
 
 export function invalid(field: string, problem: string): never {
   throw toError({ reason: "INVALID", outcome: "REFUSED", message: `${field} ${problem}`, field });
 }
 
 function wrong(name: string, expected: string, value: unknown): never {
-  const isShown = value == null || typeof value === "number" || typeof value === "bigint"; // text may be a secret
+  const isNumber = typeof value === "number" || typeof value === "bigint";
+  const isShown = value == null || (isNumber && !SECRET_ARGUMENTS.has(name)); // Any text may be a secret.
   const kind = Array.isArray(value) ? "array" : typeof value;
   return invalid(name, `must be ${expected}, not ${isShown ? value : `this ${kind}`}`);
 }
@@ -57,7 +61,7 @@ export function bytes(value: unknown, name: string): Bytes {
   const isBytes = typeof value === "string" ? value.isWellFormed() : isUint8Array(value);
   if (!isBytes) wrong(name, "a well-formed string or a Uint8Array", value);
   const length = Buffer.byteLength(value as Bytes);
-  return length <= VALUE_BYTES_MAX ? (value as Bytes) : wrong(name, "at most 1 MiB", length);
+  return length <= VALUE_BYTES_MAX ? (value as Bytes) : invalid(name, `must be at most 1 MiB, not ${length}`);
 }
 
 export function binary(value: unknown, name: string): Binary {
@@ -83,10 +87,16 @@ export function prefix(value: unknown, name: string): Binary {
 
 /** original: the part before its `toJSON`. */
 function checkJsonPart(part: unknown, original: unknown): void {
-  if (part === null && original !== null) throw new TypeError(`it contains ${original}, which would become null`);
+  if (part === null && original !== null) {
+    throw new InexactError(`it contains ${kindOf(original)}, which would become null`);
+  }
   const isScalar = part == null || typeof part === "string" || typeof part === "boolean" || Number.isFinite(part);
   if (isScalar || Array.isArray(part) || isRecord(part)) return;
-  throw new TypeError(`it contains ${typeof part === "number" ? part : Object.prototype.toString.call(part)}`);
+  throw new InexactError(`it contains ${kindOf(part)}`);
+}
+
+function kindOf(part: unknown): string {
+  return typeof part === "number" && !Number.isFinite(part) ? `${part}` : Object.prototype.toString.call(part);
 }
 
 /**
@@ -103,7 +113,9 @@ export function json(value: unknown, name: string, replace = (part: unknown, _or
   try {
     encoded = JSON.stringify(value, visit);
   } catch (error) {
-    invalid(name, `must have only the values of JSON: ${(error as Error).message}`);
+    // The message of another error could quote the value, or the names of its fields.
+    const why = error instanceof InexactError ? error.message : "it contains itself, or a getter or toJSON throws";
+    invalid(name, `must have only the values of JSON: ${why}`);
   }
   return encoded ?? wrong(name, "a value of JSON", undefined);
 }
@@ -162,7 +174,7 @@ export const revision = integer(0n, 64n);
 export const rowVersion: Check<bigint> = (value, name) =>
   revision(typeof value === "string" && /^\d{1,20}$/.test(value) ? BigInt(value) : value, name);
 export const version = integer(0n, 32n);
-export const ttlMs = duration(10, 315_360_000_000);
+export const ttlMs = duration(TTL_MS_MIN, TTL_MS_MAX);
 const level = oneOf("LINEARIZABLE", "SESSION", "BOUNDED", "ANY");
 
 export const TIMEOUT = { timeoutMs: duration(1, 300_000) };

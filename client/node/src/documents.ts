@@ -6,10 +6,15 @@ import type { Settings } from "./settings";
 import type * as t from "./types";
 
 export class DocumentReader {
+  private hasWarned = false;
+
   constructor(private readonly settings: Settings) {}
 
-  parse(json: string): unknown {
-    return parseLarge(json, this.settings.bigints ? BigInt : numberUnlessRounded);
+  /** name: that of the field whose value this is. */
+  parse(json: string, name = ""): unknown {
+    const { bigints } = this.settings;
+    if (typeof bigints === "boolean") return parseLarge(json, bigints ? BigInt : (digits) => this.unnamed(digits));
+    return this.typed(parseLarge(json, BigInt), name, bigints);
   }
 
   object(json: string | undefined): t.JsonObject {
@@ -36,9 +41,24 @@ export class DocumentReader {
       ...(found.rowVersion !== undefined && { rowVersion: BigInt(found.rowVersion) }),
     };
   }
-}
 
-/** An integer that was written as a number, such as a time in nanoseconds, comes back as one. */
-function numberUnlessRounded(digits: string): number | bigint {
-  return `${Number(digits)}` === digits ? Number(digits) : BigInt(digits);
+  /** Makes each integer of a named field a bigint. The items of an array have the name of their field. */
+  private typed(part: unknown, name: string, names: ReadonlySet<string>): unknown {
+    if (typeof part === "bigint") return names.has(name) ? part : this.unnamed(`${part}`);
+    if (typeof part === "number") return names.has(name) && Number.isInteger(part) ? BigInt(part) : part;
+    if (typeof part !== "object" || part === null) return part;
+    if (Array.isArray(part)) return part.map((item) => this.typed(item, name, names));
+    return Object.fromEntries(Object.entries(part).map(([field, value]) => [field, this.typed(value, field, names)]));
+  }
+
+  /** Keeps the digits of a large integer. It must not throw, or one device's report could end a watch of the fleet. */
+  private unnamed(digits: string): number | bigint {
+    if (`${Number(digits)}` === digits) return Number(digits);
+    if (!this.hasWarned) {
+      const remedy = 'name its field, as in connect({ bigints: ["serial"] }), so that it has one type for all values';
+      this.settings.log("warn", `a device's integer is too large for a number, and is returned as a bigint: ${remedy}`);
+    }
+    this.hasWarned = true;
+    return BigInt(digits);
+  }
 }

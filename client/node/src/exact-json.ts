@@ -8,6 +8,7 @@ const MARK = "\n\r\r";
 const KINDS = { date: 0, bigint: 1, buffer: 2, undefined: 3, bareObject: 4, text: 5 };
 /** Keyv writes a Buffer like this, and release 0.6.0 has stored it without a mark. */
 export const BUFFER_TAG = ":base64:";
+const ANY_MARK = /\n\r\r *\n/g;
 const TAGGED = /^:+(base64|bigint):/;
 const TOKEN = /(?:\n\r\r( *)\n)?("[^"\\]*(?:\\.[^"\\]*)*"?|-?\d[\d.eE+-]*|null|\{\}?)/g;
 /** A shorter number is always exact. */
@@ -24,7 +25,7 @@ const asItIs: Convert = (part) => part;
 export class InexactError extends TypeError {}
 
 /** Throws InexactError, or RangeError if the value contains itself. `convert` may replace each part. */
-export function stringify(value: unknown, convert = asItIs, path = "value"): string {
+export function stringify(value: unknown, convert = asItIs): string {
   const part = convert(value);
   if (typeof part === "string" && TAGGED.test(part)) return marked("text", JSON.stringify(part));
   if (typeof part === "string" || typeof part === "boolean" || part === null) return JSON.stringify(part);
@@ -38,19 +39,28 @@ export function stringify(value: unknown, convert = asItIs, path = "value"): str
   const className = prototype && Object.hasOwn(prototype, "constructor") ? prototype.constructor.name : undefined;
   const names = typeof part === "object" ? Object.keys(part) : [];
   const hiddenCount = typeof part === "object" ? Reflect.ownKeys(part).length - names.length : 0;
-  if (className === "Date" && isDate(part) && !Number.isNaN(part.getTime()) && !names.length) {
-    return marked("date", JSON.stringify(part));
+  if (className === "Date" && isDate(part) && !Number.isNaN(part.getTime()) && !names.length && !hiddenCount) {
+    return marked("date", `"${part.toISOString()}"`); // Programs replace the `toJSON` of dates.
   }
-  if (className === "Array" && Array.isArray(part) && names.length === part.length && hiddenCount === 1) {
-    return `[${Array.from(part, (item) => stringify(item, convert, `${path}[]`)).join()}]`;
+  if (className === "Array" && Array.isArray(part) && isDense(part, names) && hiddenCount === 1) {
+    return `[${names.map((name) => stringify(fieldOf(part, name), convert)).join()}]`;
   }
   if ((className === "Object" || prototype === null) && !hiddenCount) {
-    const fields = Object.entries(part as object).map(
-      ([name, field]) => `${stringify(name)}:${stringify(field, convert, `${path}.${name}`)}`,
-    );
+    const fields = names.map((name) => `${stringify(name)}:${stringify(fieldOf(part as object, name), convert)}`);
     return prototype ? `{${fields.join()}}` : marked("bareObject", `{${fields.join()}}`);
   }
-  throw new InexactError(`${path}, of type ${className ?? typeof part}, would not survive JSON`);
+  // It does not say where the part is, because the names of fields may be data too.
+  throw new InexactError(`a part of type ${className ?? typeof part} would not survive JSON`);
+}
+
+/** Returns the plain JSON of a value with its marks, unless they would change what others read. */
+export function withMarks(plain: string, value: unknown): string {
+  try {
+    const text = stringify(value);
+    return text.replace(ANY_MARK, "") === plain ? text : plain;
+  } catch {
+    return plain;
+  }
 }
 
 /** Throws if the text is not JSON, or has a number that JavaScript would round. */
@@ -95,6 +105,17 @@ export function withBigints(write: (replace: (part: unknown, original: unknown) 
     return typeof exact === "bigint" ? `${STAND_IN}${exact}` : part;
   });
   return text.replace(BIGINT_STAND_IN, "$1");
+}
+
+/** Whether the array has no holes, and no fields besides its items. */
+function isDense(array: unknown[], names: string[]): boolean {
+  return names.length === array.length && (!array.length || names.at(-1) === `${array.length - 1}`);
+}
+
+function fieldOf(part: object, name: string): unknown {
+  const field = Object.getOwnPropertyDescriptor(part, name) as PropertyDescriptor;
+  if (!("value" in field)) throw new InexactError("a getter or setter would not survive JSON");
+  return field.value;
 }
 
 function marked(kind: keyof typeof KINDS, json: string): string {

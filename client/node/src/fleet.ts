@@ -58,7 +58,8 @@ async function* search<Found extends Page>(
     const found = await cluster.submit(operation, { timeoutMs, signal });
     hasFound ||= "total" in found ? found.total !== "0" : found.documents.length > 0;
     for (const { kind, about, count } of found.doubts) {
-      const doubt = `${unprefixed(kind)}: "${about}"`;
+      const [path] = about.split(/\s*[<>=!]/); // What it is compared with may be a secret.
+      const doubt = `${unprefixed(kind)}: "${path}"`;
       doubts.set(doubt, (doubts.get(doubt) ?? 0) + Number(count));
     }
     yield found;
@@ -85,7 +86,7 @@ export async function countDevices(cluster: Cluster, options: unknown[]): Promis
   for await (const page of search<DevicesCountResponse__Output>(cluster, "Count", selection, { by, paged: true })) {
     total += Number(page.total);
     for (const { values, count } of page.groups) {
-      const json = `[${values.join()}]`;
+      const json = JSON.stringify(values);
       counts.set(json, (counts.get(json) ?? 0) + Number(count));
     }
     if (counts.size > GROUPS_MAX) {
@@ -93,7 +94,8 @@ export async function countDevices(cluster: Cluster, options: unknown[]): Promis
     }
   }
   const largestFirst = [...counts].sort(([a, countA], [b, countB]) => countB - countA || (a < b ? -1 : 1));
-  const groups = largestFirst.map(([json, count]) => ({ values: cluster.documents.parse(json) as unknown[], count }));
+  const parse = (json: string, at: number) => cluster.documents.parse(json, by?.[at]?.split("/").at(-1));
+  const groups = largestFirst.map(([json, count]) => ({ values: (JSON.parse(json) as string[]).map(parse), count }));
   return { total, groups };
 }
 

@@ -19,7 +19,7 @@ export interface Settings {
   readonly timeoutMs: number;
   readonly outageTimeoutMs: number;
   readonly nearCache: NearSettings | undefined;
-  readonly bigints: boolean;
+  readonly bigints: boolean | ReadonlySet<string>;
   readonly log: Log;
   readonly endpoints: readonly Endpoint[];
   /** Undefined: plaintext. `context` reads the files again. */
@@ -40,7 +40,8 @@ const CONNECT_OPTIONS = {
   apiTokenFile: check.text,
   nearCache: readNearSettings,
   outageTimeoutMs: check.duration(50, 300_000),
-  bigints: check.flag,
+  bigints: (value: unknown, name: string) =>
+    Array.isArray(value) ? new Set(value.map((field) => check.text(field, name))) : check.flag(value, name),
   logger: check.withMethods<Logger>("debug", "info", "warn", "error"),
 };
 

@@ -24,8 +24,11 @@ export type ConnectOptions = Timeout & {
   nearCache?: NearCacheOptions;
   /** How long a shard may stay silent before caches bypass it. Default: 300, at least 50. */
   outageTimeoutMs?: number;
-  /** Returns all integers beyond 2^53 in device documents as bigints. Default: those whose digits would change. */
-  bigints?: boolean;
+  /**
+   * The names of the fields of device documents whose integers are bigints, at any depth and of any size. True selects
+   * all integers beyond 2^53 instead. Any other integer is a bigint only if a number would change its digits.
+   */
+  bigints?: boolean | readonly string[];
   /** By default, warnings and errors go to the console, and the rest is shown with NODE_DEBUG=holdfast. */
   logger?: Logger;
 };

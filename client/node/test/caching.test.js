@@ -2,8 +2,9 @@
 const assert = require("node:assert/strict");
 const { execFile } = require("node:child_process");
 const { test } = require("node:test");
-const { promisify } = require("node:util");
+const { inspect, promisify } = require("node:util");
 const exact = require("../dist/exact-json");
+const { ABSENT, startWithKeys } = require("./fake-keys");
 const { failed, refusedStatus, start } = require("./fake-node");
 
 const OPTIONS = { prefix: "a/", ttlMs: 60_000 };
@@ -73,8 +74,66 @@ test("a value that would change reaches only its own caller", async (context) =>
   const cycle = {};
   cycle.self = cycle;
   const values = [new Map(), new (class Row {})(), [NaN], new Array(1), { [Symbol()]: 1 }, new Date(NaN), cycle];
+  values.push(new Float32Array(1), { toJSON: () => 1 });
   const results = await Promise.all(values.map((value) => cache.getOrLoad(1, () => value)));
   for (const [at, value] of values.entries()) assert.equal(results[at], value);
+});
+
+test("a value that would change is never stored", () => {
+  const getter = Object.defineProperty({}, "now", { get: Date.now, enumerable: true });
+  const hidden = Object.defineProperty(new Date(0), "zone", { value: "UTC" });
+  for (const value of [getter, hidden, Object.assign(new Array(1), { a: 1 })]) {
+    assert.throws(() => exact.stringify(value), exact.InexactError);
+  }
+});
+
+test("null and undefined share the marker of absence, and each comes back in any process", async (context) => {
+  const { client, other, stored } = await startWithKeys(context);
+  const caches = [client, other].map((each) => each.cache(OPTIONS));
+  for (const absence of [null, undefined, null]) {
+    await caches[0].invalidate(1);
+    assert.equal(await caches[0].getOrLoad(1, () => absence), absence);
+    assert.deepEqual([stored.get("a/1").value, stored.get("a/1").ttlMs], [ABSENT, 5000]);
+    for (const cache of [...caches, ...caches]) assert.equal(await cache.getOrLoad(1, assert.fail), absence);
+  }
+});
+
+test("a caller that hangs up fails alone, and leaves no claim", async (context) => {
+  const { client, stored } = await startWithKeys(context);
+  const cache = client.cache(OPTIONS);
+  const hangUp = () => AbortSignal.abort().throwIfAborted();
+  const [first, second] = await Promise.allSettled([cache.getOrLoad(1, hangUp), cache.getOrLoad(1, () => "row")]);
+  assert.deepEqual([first.reason.name, second.value], ["AbortError", "row"]);
+  await assert.rejects(cache.getOrLoad(2, hangUp));
+  assert.equal(stored.has("a/2"), false);
+});
+
+test("a date that is written behind is plain JSON for the table, and a date for a hit", async (context) => {
+  const { client, stored } = await startWithKeys(context);
+  const cache = client.cache({ ...OPTIONS, writeBehind: true });
+  await cache.set(1, { born: new Date(0) });
+  assert.deepEqual(JSON.parse(stored.get("a/1").value), { born: "1970-01-01T00:00:00.000Z" });
+  assert.deepEqual(await cache.getOrLoad(1, assert.fail), { born: new Date(0) });
+});
+
+test("no warning or error has a key, a value or the name of a field", async (context) => {
+  const { client, stored, logs } = await startWithKeys(context);
+  const cache = client.cache({ ...OPTIONS, writeBehind: true });
+  const cycle = {};
+  cycle.SECRET = cycle;
+  stored.write("a/SECRET1", Buffer.from("{SECRET"));
+  const outcomes = await Promise.allSettled([
+    cache.getOrLoad("SECRET1", () => ({ SECRET: new Map() })),
+    cache.getOrLoad("SECRET2", () => cache.getOrLoad("SECRET2", () => 1)),
+    cache.getOrLoad(4711.5, () => 1),
+    cache.set(1, cycle),
+    cache.set(1, { toJSON: () => JSON.parse("{SECRET") }),
+    client.put("k", 4711),
+  ]);
+  const messages = inspect([outcomes.slice(1).map(({ reason }) => reason.message), logs.items]);
+  assert.doesNotMatch(messages, /SECRET|4711/);
+  assert.match(messages, /a\/#636d2885 asks/);
+  assert.equal(logs.items.length, 2);
 });
 
 test("a process ends in spite of a near cache, an outage and a pending invalidation", async (context) => {

@@ -102,9 +102,16 @@ test("with bigints, an integer beyond 2^53 is read and written back exactly", as
   await updated;
 });
 
+test("the integers of a named field are bigints, whatever their size", async (context) => {
+  const { client, node } = await start(context, { bigints: ["more"] });
+  const { more } = await readLarge(client, node);
+  assert.deepEqual(more, [-9007199254740992n, 9007199254740991n, 0.1234567890123456, "9007199254740993"]);
+});
+
 test("without bigints, only an integer that would be rounded becomes one", async (context) => {
-  const { client, node } = await start(context);
+  const { client, node, logs } = await start(context);
   const { id, more } = await readLarge(client, node);
+  assert.match(logs.items.join(), /name its field/);
   assert.deepEqual([id, more[0]], [9007199254740993n, -9007199254740992]);
 });
 

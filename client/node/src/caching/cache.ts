@@ -13,6 +13,7 @@ export interface CacheParts {
   readonly scope: Scope;
   readonly reads: Reads;
   readonly writes: Writes;
+  readonly flights: Flights;
 }
 
 /** Opens a cache to the adapters of this package. */
@@ -26,46 +27,57 @@ export let partsOf: (cache: Cache) => CacheParts;
  */
 export class Cache<Value = unknown> {
   readonly #scope: Scope;
+  readonly #flights = new Flights();
   readonly #reads: Reads;
   readonly #writes: Writes;
 
   static {
-    partsOf = (cache) => ({ scope: cache.#scope, reads: cache.#reads, writes: cache.#writes });
+    partsOf = (cache) => ({ scope: cache.#scope, reads: cache.#reads, writes: cache.#writes, flights: cache.#flights });
   }
 
   constructor(cluster: Cluster, options: t.CacheOptions<Value>) {
-    const flights = new Flights();
     this.#scope = new Scope(cluster, options);
-    this.#reads = new Reads(this.#scope, flights);
-    this.#writes = new Writes(this.#scope, flights);
+    this.#reads = new Reads(this.#scope, this.#flights);
+    this.#writes = new Writes(this.#scope, this.#flights);
   }
 
   /**
-   * Returns the cached value, or calls the loader and caches its result. Undefined means that there is no row. Each
-   * caller gets a copy of its own. A value that would come back changed, such as an instance of a class, is returned
-   * uncached, with a warning. An error of the loader is thrown as it is, and is not cached.
+   * Returns the cached value, or calls the loader and caches its result. Null or undefined means that there is no row.
+   * Each caller gets a copy of its own. A value that would come back changed, such as an instance of a class, is
+   * returned uncached, with a warning. An error of the loader is thrown as it is, and is not cached.
    *
    * The loader must read what is committed now: from the primary, and not inside a transaction that is already open.
    */
-  async getOrLoad(
+  getOrLoad(
+    key: t.CacheKey,
+    loader: () => PromiseLike<Value | undefined> | Value | undefined,
+    ...options: [{ ttlMs?: number }?]
+  ): Promise<Value | undefined>;
+  getOrLoad(
     key: t.CacheKey,
     loader: t.Loader<Value>,
     ...options: [{ ttlMs?: number }?]
-  ): Promise<Value | undefined> {
+  ): Promise<Value | null | undefined>;
+  async getOrLoad(key: t.CacheKey, loader: t.Loader<Value>, ...options: [{ ttlMs?: number }?]): Promise<unknown> {
     const { ttlMs } = check.last(options, LOAD_OPTIONS);
     check.callable(loader, "loader");
     const wanted = { loader, ttlMs, codec: this.#scope.codec };
-    return (await this.#reads.getOrLoad(this.#scope.keyOf(key), wanted)) as Value | undefined;
+    return await this.#reads.getOrLoad(this.#scope.keyOf(key), wanted);
   }
 
-  /** Call it after the change of the database is committed. During an outage, it throws InvalidationPendingError. */
+  /**
+   * Call it after the change of the database is committed. If the cluster has not confirmed it within the
+   * client's timeout, it throws InvalidationPendingError.
+   */
   async invalidate(key: t.CacheKey): Promise<void> {
-    await this.#writes.invalidate(this.#scope.keyOf(key));
+    const stored = this.#scope.keyOf(key);
+    await this.#scope.cluster.invalidations.confirm(stored, this.#writes.invalidate(stored));
   }
 
   /** The same as `invalidate`, for all keys of the cache. */
   async invalidateAll(): Promise<void> {
-    await this.#writes.invalidateAll(this.#scope.prefix);
+    const { cluster, prefix } = this.#scope;
+    await cluster.invalidations.confirm(prefix, this.#writes.invalidateAll(prefix));
   }
 
   /**

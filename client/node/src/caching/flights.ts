@@ -1,6 +1,7 @@
 // Lets the callers of one key in this process share a load, unless its result could be too old for them.
 import { clearTimeout, setTimeout } from "../timers";
 import type { Binary } from "../wire/protobuf";
+import type { Absence } from "./absences";
 import { enclosingLoads } from "./nesting";
 import type { Lookup } from "./scope";
 
@@ -8,19 +9,26 @@ import type { Lookup } from "./scope";
 export const LOAD_WAIT_MS_MAX = 30_000;
 /** Keeps callers from taking turns if loads keep ending without a value. */
 export const AWAITED_LOADS_MAX = 2;
+/** The errors of an AbortSignal, and of axios for one. */
+const CANCELLATIONS = new Set(["AbortError", "TimeoutError", "CanceledError"]);
 
 /** A result of the loader that cannot be cached. Only the loader's own caller may have it. */
 export class Uncached {
   constructor(readonly value: unknown) {}
 }
 
-/** The encoded row, which is undefined if there is none. */
-export type Row = Buffer | Uncached | undefined;
+/** The encoded row, or how the loader has said that there is none. */
+export type Row = Buffer | Uncached | Absence;
 
 export interface Loaded {
   readonly outcome: PromiseSettledResult<Row>;
   /** When the outcome is known to have been current. A later caller may have followed an invalidation. */
   readonly currentAt: number;
+}
+
+/** Whether the loader's own caller has hung up, which is no reason for others to fail. */
+function isCancelled({ outcome }: Loaded): boolean {
+  return outcome.status === "rejected" && CANCELLATIONS.has(outcome.reason?.name);
 }
 
 export class Flights {
@@ -39,7 +47,7 @@ export class Flights {
       const loaded = await flight;
       if (loaded?.outcome.status === "fulfilled" && loaded.outcome.value instanceof Uncached) {
         lookup.awaited = AWAITED_LOADS_MAX; // The next value would be no better.
-      } else if (loaded && loaded.currentAt > began) {
+      } else if (loaded && loaded.currentAt > began && !isCancelled(loaded)) {
         return loaded;
       }
     }

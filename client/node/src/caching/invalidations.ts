@@ -8,6 +8,7 @@ import { mayPass } from "../pipeline/attempts";
 import { clearTimeout, pause, setTimeout } from "../timers";
 import type { CallOptions } from "../types";
 import { type Binary, toBuffer } from "../wire/protobuf";
+import { isMarker } from "./markers";
 
 /** Bounds the memory. Beyond it, a cache's whole prefix is invalidated instead. */
 const PENDING_KEYS_MAX = 100_000;
@@ -23,6 +24,8 @@ const MISTAKES = new Set<Reason>(["INVALID", "PERMISSION_DENIED", "UNKNOWN_NAMES
 export interface Invalidation {
   readonly prefix: Binary;
   readonly key?: Binary;
+  /** Fetches the deleted value, so that a marker does not count as one. */
+  readonly ignoresMarker?: boolean;
 }
 
 export class Invalidations {
@@ -70,9 +73,21 @@ export class Invalidations {
 
   /** Waits until all are confirmed, but at most for the client's timeout. */
   async drain(): Promise<void> {
-    const deadline = performance.now() + this.cluster.settings.timeoutMs;
-    while (!this.areConfirmed && performance.now() < deadline) {
-      await new Promise((resolve) => setTimeout(resolve, PAUSE_MS)); // Unlike `pause`, it keeps the process alive.
+    await this.waitUntil(() => this.areConfirmed, performance.now());
+  }
+
+  /**
+   * If the invalidation of a key or prefix becomes pending, waits for its retries until the client's timeout, which
+   * outlasts an election. It then returns true, because a retry does not tell whether anything was deleted.
+   */
+  async confirm<Value>(name: Binary, invalidation: Promise<Value>): Promise<Value | true> {
+    const began = performance.now();
+    try {
+      return await invalidation;
+    } catch (error) {
+      const isConfirmed = () => !this.covers(name) && !this.cluster.isClosed;
+      if (error instanceof InvalidationPendingError && (await this.waitUntil(isConfirmed, began))) return true;
+      throw error;
     }
   }
 
@@ -97,9 +112,19 @@ export class Invalidations {
     this.releaseProcess();
   };
 
+  private async waitUntil(isDone: () => boolean, began: number): Promise<boolean> {
+    const deadline = began + this.cluster.settings.timeoutMs;
+    while (!isDone() && !this.cluster.isClosed && performance.now() < deadline) {
+      await new Promise((resolve) => setTimeout(resolve, PAUSE_MS)); // Unlike `pause`, it keeps the process alive.
+    }
+    return isDone();
+  }
+
   private async attempt(what: Invalidation): Promise<boolean> {
     try {
-      return await (what.key ? this.deleteKey(what.key, false) : this.deleteAll(what.prefix, false));
+      return await (what.key
+        ? this.deleteKey(what.key, false, what.ignoresMarker)
+        : this.deleteAll(what.prefix, false));
     } catch (caught) {
       const error = caught as HoldfastError;
       if (MISTAKES.has(error.reason) || this.cluster.isClosed) throw error;
@@ -113,9 +138,11 @@ export class Invalidations {
     process.off("exit", this.close);
   }
 
-  private async deleteKey(key: Binary, isBackground: boolean): Promise<boolean> {
-    const send = (options: CallOptions) => this.cluster.submit(keys.remove(key, {}), { ...options, isBackground });
-    return (await this.cluster.outages.guardAfterStart(key, send)).deleted > 0;
+  private async deleteKey(key: Binary, isBackground: boolean, returnsPrevious = false): Promise<boolean> {
+    const remove = keys.remove(key, { returnsPrevious });
+    const send = (options: CallOptions) => this.cluster.submit(remove, { ...options, isBackground });
+    const { deleted, value } = await this.cluster.outages.guardAfterStart(key, send);
+    return deleted > 0 && !isMarker(value);
   }
 
   private async deleteAll(prefix: Binary, isBackground: boolean): Promise<boolean> {

@@ -11,6 +11,7 @@ import { mayPass } from "../pipeline/attempts";
 import { clearInterval, setInterval } from "../timers";
 import { LEVEL_NUMBERS } from "../wire/frames";
 import { NO_BYTES } from "../wire/protobuf";
+import type { Absence, Absences } from "./absences";
 import { AWAITED_LOADS_MAX, LOAD_WAIT_MS_MAX, type Loaded, type Row, Uncached } from "./flights";
 import { enclose, enclosingLoads } from "./nesting";
 import type { Lookup, Scope, Wanted } from "./scope";
@@ -31,6 +32,7 @@ export class Loading {
   constructor(
     private readonly scope: Scope,
     private readonly slots: Slots,
+    private readonly absences: Absences,
     private readonly lookup: Lookup,
     private readonly wanted: Wanted,
   ) {}
@@ -49,16 +51,18 @@ export class Loading {
     for (;;) {
       const response = await this.askNode(rejectedRevision);
       if (!response) return this.loadWithoutTicket();
-      const { state, value = NO_BYTES, ticket, reason } = response;
+      const { state, ticket, reason } = response;
       const waitedMs = performance.now() - lookup.began;
       if (state === "STATE_WAIT" && response.revision !== awaitedClaim) {
         awaitedClaim = response.revision;
         lookup.awaited++;
       }
-      if ((state === "STATE_ABSENT" && !this.wanted.absent) || (state === "STATE_VALUE" && this.canDecode(value))) {
+      const hit = await this.hitOf(response);
+      if (hit) {
         this.currentAt = this.askedAt;
-        return state === "STATE_VALUE" ? value : undefined;
+        return hit.value;
       }
+      if (lookup.isBypassed) return this.loadWithoutTicket();
       if (state === "STATE_VALUE" || state === "STATE_ABSENT") {
         rejectedRevision = response.revision;
       } else if (state === "STATE_ROW_IS_BEHIND") {
@@ -91,15 +95,25 @@ export class Loading {
     }
   }
 
-  private canDecode(data: Buffer): boolean {
+  private async hitOf({
+    state,
+    value = NO_BYTES,
+    revision,
+  }: LoadResponse__Output): Promise<{ value: Row } | undefined> {
+    const decoded = state === "STATE_VALUE" ? this.decode(value) : undefined;
+    if (decoded?.value !== undefined) return { value };
+    if (!decoded && (state !== "STATE_ABSENT" || this.wanted.absent)) return undefined;
+    return this.absences.read(this.lookup, BigInt(revision));
+  }
+
+  private decode(data: Buffer): { value: unknown } | undefined {
     try {
-      this.scope.decode(this.wanted.codec, data);
-      return true;
+      return { value: this.scope.decode(this.wanted.codec, data) };
     } catch (error) {
       // The message of JSON.parse would quote the value.
       const why = error instanceof InexactError ? error.message : (error as Error)?.name;
       this.scope.warn(`a value cannot be decoded (${why}), so it is loaded again`);
-      return false;
+      return undefined;
     }
   }
 
@@ -116,7 +130,7 @@ export class Loading {
     this.currentAt = currentAt;
     const load = async () => {
       const row = await wanted.loader.call(undefined);
-      return row == null ? undefined : (scope.encodeLoaded(wanted.codec, row) ?? new Uncached(row));
+      return row == null ? (row as Absence) : (scope.encodeLoaded(wanted.codec, row) ?? new Uncached(row));
     };
     return cluster.telemetry.observeLoader(scope.label, () => enclose({ cluster, key: this.lookup.key }, load));
   }
@@ -126,7 +140,7 @@ export class Loading {
     let result: FillRequest = GIVE_UP;
     try {
       const data = await this.runLoader(this.askedAt);
-      result = this.resultOf(data);
+      result = await this.resultOf(data);
       return data;
     } finally {
       // A stored value shows that no invalidation was confirmed before it was sent.
@@ -145,7 +159,7 @@ export class Loading {
     return () => clearInterval(timer);
   }
 
-  private resultOf(data: Row): FillRequest {
+  private async resultOf(data: Row): Promise<FillRequest> {
     const { scope, wanted } = this;
     const ttlMs = wanted.ttlMs ?? scope.ttlMs;
     const jitter = wanted.ttlMs ? 0 : scope.options.jitter;
@@ -154,7 +168,9 @@ export class Loading {
     if (!data) {
       const { absentTtlMs = Math.min(ABSENT_TTL_MS, ttlMs) } = scope.options;
       const result = wanted.absent ? { value: wanted.absent, jitter: 0 } : { absent: true };
-      return absentTtlMs ? { ...result, ttlMs: Math.min(absentTtlMs, wanted.ttlMs ?? Infinity) } : GIVE_UP;
+      const shortTtlMs = Math.min(absentTtlMs, wanted.ttlMs ?? Infinity);
+      const isNoted = shortTtlMs && (await this.absences.note(this.lookup.key, data, shortTtlMs));
+      return isNoted ? { ...result, ttlMs: shortTtlMs } : GIVE_UP;
     }
     if (data.length <= VALUE_BYTES_MAX) return { value: data, ttlMs, jitter };
     scope.warn(`a value of ${data.length} bytes is not cached, because the limit is 1 MiB: cache its parts`);

@@ -4,7 +4,7 @@ import type { Binary } from "../wire/protobuf";
 const RESERVED = "\0holdfast:";
 const ESCAPED = Buffer.from(`${RESERVED}value:`);
 const LOADING = Buffer.from(`${RESERVED}loading`);
-const UNCLAIMED = Buffer.from(`${RESERVED}unclaimed`);
+export const UNCLAIMED = Buffer.from(`${RESERVED}unclaimed`);
 export const ABSENT = Buffer.from(`${RESERVED}absent`);
 const HIDDEN_MAX = 10_000;
 

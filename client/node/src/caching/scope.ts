@@ -4,15 +4,17 @@ import { performance } from "node:perf_hooks";
 import * as check from "../arguments";
 import type { Cluster } from "../cluster";
 import * as exact from "../exact-json";
+import type { KeyValue__Output } from "../generated/holdfast/v1/KeyValue";
 import * as keys from "../operations/keys";
-import type { SubmitOptions } from "../pipeline/call";
+import { scanPage } from "../operations/ranges";
+import { Pages, type SubmitOptions } from "../pipeline/call";
 import type { CacheResult } from "../telemetry";
 import type { Codec, Loader } from "../types";
-import type { Binary } from "../wire/protobuf";
+import { type Binary, NO_BYTES, toBuffer } from "../wire/protobuf";
 
 const WARN_EVERY_MS = 60_000;
 /** The start of a long key that is stored unchanged. A byte that UTF-8 lacks and a hash follow it. */
-const PREFIX_BYTES_MAX = check.KEY_BYTES_MAX - 65;
+export const PREFIX_BYTES_MAX = check.KEY_BYTES_MAX - 65;
 const JSON_CODEC: Codec<unknown> = {
   encode: (value) => exact.stringify(value),
   decode: (data) => exact.parse(data.toString()),
@@ -33,7 +35,8 @@ const OPTIONS = {
 };
 
 function refuseBuffer(part: unknown, original: unknown): unknown {
-  if (Buffer.isBuffer(original)) throw new TypeError("it contains a Buffer: convert that to text, or pass a codec");
+  if (Buffer.isBuffer(original))
+    throw new exact.InexactError("it contains a Buffer: convert that to text, or pass a codec");
   return part;
 }
 
@@ -67,7 +70,7 @@ export class Scope {
   readonly ttlMs: number;
   readonly codec: Codec<unknown>;
   private warnedAt = -Infinity;
-  private hasWarnedOfValue = false;
+  private readonly warnedTopics = new Set<string>();
 
   constructor(
     readonly cluster: Cluster,
@@ -101,9 +104,10 @@ export class Scope {
     return check.key(this.label + check.cacheKey(name));
   }
 
-  /** A row goes to the database, so it is plain JSON. */
+  /** A row goes to the database, so it is plain JSON. Only white space tells a hit where it has dates. */
   encodeRow(value: unknown): Buffer {
-    return Buffer.from(this.options.codec ? this.codec.encode(value) : check.json(value, "value", refuseBuffer));
+    if (this.options.codec) return Buffer.from(this.codec.encode(value));
+    return Buffer.from(exact.withMarks(check.json(value, "value", refuseBuffer), value));
   }
 
   /** Throws if the value counts as missing. The codec gets a copy, because its value may refer to the bytes. */
@@ -124,13 +128,10 @@ export class Scope {
       this.decode(codec, data);
       return data;
     } catch (error) {
-      if (!this.hasWarnedOfValue) {
-        // The message of another error could quote the value.
-        const why = error instanceof exact.InexactError ? error.message : `its codec throws ${(error as Error)?.name}`;
-        const remedy = "return plain objects, arrays, dates, buffers and bigints, or give client.cache a codec";
-        this.cluster.settings.log("warn", `in the cache "${this.label}", a value is not cached (${why}): ${remedy}`);
-      }
-      this.hasWarnedOfValue = true;
+      // The message of another error could quote the value.
+      const why = error instanceof exact.InexactError ? error.message : `its codec throws ${(error as Error)?.name}`;
+      const remedy = "return plain objects, arrays, dates, buffers and bigints, or give client.cache a codec";
+      this.warnOnce("value", `a value is not cached (${why}): ${remedy}`);
       return undefined;
     }
   }
@@ -158,7 +159,23 @@ export class Scope {
     return call({});
   }
 
-  /** Logs at most once a minute. Keys may be personal data, so it names only the prefix. */
+  /** Yields all that is stored under a prefix, including markers. */
+  async *pages(prefix: Binary): AsyncGenerator<KeyValue__Output[], void> {
+    const pages = new Pages();
+    let from = NO_BYTES;
+    do {
+      const page = await this.cluster.submit(scanPage(toBuffer(prefix), from, {}, pages), {});
+      yield page.items;
+      from = page.next;
+    } while (from.length);
+  }
+
+  warnOnce(topic: string, message: string): void {
+    if (!this.warnedTopics.has(topic)) this.cluster.settings.log("warn", `in the cache "${this.label}", ${message}`);
+    this.warnedTopics.add(topic);
+  }
+
+  /** Logs at most once a minute. */
   warn(message: string): void {
     if (performance.now() - this.warnedAt < WARN_EVERY_MS) return;
     this.warnedAt = performance.now();

@@ -2,22 +2,38 @@
 import { EventEmitter } from "node:events";
 import * as check from "../arguments";
 import { type CacheParts, partsOf } from "../caching/cache";
+import { Copies } from "../caching/copies";
+import { isReserved } from "../caching/markers";
+import { PREFIX_BYTES_MAX } from "../caching/scope";
 import type { Holdfast } from "../client";
 import { InvalidationPendingError } from "../errors";
+import { loggedKey } from "../logging";
 import type { CacheKey, CacheOptions, Loader } from "../types";
 import type { Binary } from "../wire/protobuf";
 import { belongsTo, codecOf, fromEnvelope, type Owners, ownerMark, toEnvelope } from "./values";
 
 /** Keyv 5 has this namespace by default, and NestJS and Keyv 6 have none. All of them get the same keys. */
 const DEFAULT_NAMESPACE = "keyv";
-const TTL_MS_MIN = 10;
-const TTL_MS_MAX = 315_360_000_000;
+/** Keyv 5 uses a store's iterator only if its URL has the name of a store that it knows. */
+const ITERABLE_URL = "holdfast, which can be iterated like etcd";
+/** Lets a hit count as due for a refresh although cache-manager looks at it a little later. */
+const REFRESH_SLACK_MS = 100;
 /** They follow the namespace in the names of owners: see `#placeOf`. */
 const ALIAS = "\0alias";
 const BARE = "\0bare";
 
-/** `ttlMs` applies to values that are given no TTL of their own. */
-export type KeyvHoldfastOptions = Omit<CacheOptions, "codec">;
+const OWN_OPTIONS = { confirmInvalidations: check.flag, guardLoads: check.flag, refreshThreshold: check.atLeast(0) };
+
+export type KeyvHoldfastOptions = Omit<CacheOptions, "codec" | "ttlMs"> & {
+  /** The TTL of a loaded value that is given none: that of `wrap`, or of a `set` after a miss. Default: no expiry. */
+  ttlMs?: number;
+  /** False lets `delete` and `clear` return in an outage, while their retries are still pending. Default: true. */
+  confirmInvalidations?: boolean;
+  /** False lets every `set` store its value, even if the key was deleted after a `get` had missed it. Default: true. */
+  guardLoads?: boolean;
+  /** The highest `refreshThreshold` that cache-manager is given, so that a delete also wins over a refresh. */
+  refreshThreshold?: number;
+};
 
 /** Where a key of Keyv is stored. */
 interface Place {
@@ -29,14 +45,13 @@ interface Place {
   readonly isAlias: boolean;
 }
 
-/**
- * Read the rows of a database with the store's own `wrap`. A `get` followed by a `set`, as in the `wrap` of
- * cache-manager, can store a row that was invalidated in between. Each Keyv needs a store of its own.
- */
+/** A `delete` or `clear` wins over a running load, in any process. Each Keyv needs a store of its own. */
 export class KeyvHoldfast extends EventEmitter {
   /** The types of Keyv 5 demand it. */
   readonly opts = {};
   readonly #parts: CacheParts;
+  readonly #copies: Copies;
+  readonly #options: check.Checked<typeof OWN_OPTIONS>;
   #namespace: string | undefined;
   /** How many instances of Keyv 6 have taken this store. */
   #keyv6Count = 0;
@@ -47,8 +62,11 @@ export class KeyvHoldfast extends EventEmitter {
     super();
     if (typeof client?.cache !== "function") check.invalid("client", "must be the result of connect()");
     if ("codec" in Object(options)) check.invalid("codec", "is not an option of a Keyv store: use client.cache");
-    this.#parts = partsOf(client.cache(options));
-    Object.assign(this.opts, { dialect: "holdfast", url: "" }); // Keyv 5 reads these if a store has `iterator`.
+    const { confirmInvalidations, guardLoads, refreshThreshold, ttlMs = check.TTL_MS_MAX, ...rest } = Object(options);
+    this.#options = check.options({ confirmInvalidations, guardLoads, refreshThreshold }, OWN_OPTIONS);
+    this.#parts = partsOf(client.cache({ ...rest, ttlMs }));
+    this.#copies = new Copies(this.#parts, refreshThreshold ? refreshThreshold + REFRESH_SLACK_MS : 0);
+    Object.assign(this.opts, { dialect: "holdfast", url: ITERABLE_URL });
   }
 
   /** Only Keyv 6 asks for these, and nothing else tells a store which version it serves. */
@@ -70,58 +88,86 @@ export class KeyvHoldfast extends EventEmitter {
   }
 
   /** `Cache.getOrLoad` on the keys of this store, so a `del`, `set` or `clear` always wins over a running load. */
-  async wrap<Value>(key: CacheKey, loader: Loader<Value>, ttlMs?: number): Promise<Value | undefined> {
+  wrap<Value>(key: CacheKey, loader: () => PromiseLike<Value> | Value, ttlMs?: number): Promise<Value | undefined>;
+  wrap<Value>(key: CacheKey, loader: Loader<Value>, ttlMs?: number): Promise<Value | null | undefined>;
+  async wrap(key: CacheKey, loader: Loader<unknown>, ttl?: number): Promise<unknown> {
     check.callable(loader, "loader");
     const place = this.#placeOf(key, true);
-    const expiresTooSoon = ttlMs && ttlMs < TTL_MS_MIN;
-    if (expiresTooSoon && !this.#parts.scope.hasWriteBehind(place.key)) return (await loader()) ?? undefined;
+    const ttlMs = readTtl(ttl);
+    if (expiresTooSoon(ttlMs) && !this.#parts.scope.hasWriteBehind(place.key)) return loader();
     const codec = codecOf(place.owners);
     const absent = place.isAmbiguous ? Buffer.from(codec.encode(undefined)) : undefined;
-    const wanted = { loader, codec, absent, isAlias: place.isAlias, ttlMs: ttlMs ? this.#ttlOf(ttlMs) : undefined };
-    return (await this.#parts.reads.getOrLoad(place.key, wanted)) as Value | undefined;
+    const wanted = {
+      loader,
+      codec,
+      absent,
+      isAlias: place.isAlias,
+      ttlMs: ttlMs === undefined ? undefined : check.ttlMs(ttlMs, "ttl"),
+    };
+    return await this.#parts.reads.getOrLoad(place.key, wanted);
   }
 
   async get(key: string): Promise<string | undefined> {
-    return this.#logged(() => {
-      const place = this.#placeOf(key);
-      return this.#parts.reads.get(place.key, (data, ttlMs) => toEnvelope(data, ttlMs, place.owners, this.#isInKeyv6));
-    });
+    return this.#logged(() => this.#read(key, this.#options.guardLoads === false ? this.#parts.reads : this.#copies));
   }
 
-  /** Returns whether the value was stored. If it was not, the key is invalidated. */
-  async set(key: string, envelope: string, ttlMs?: number): Promise<boolean> {
+  /** Returns whether the value was stored. If it was not, the key's old value is invalidated. */
+  async set(key: string, envelope: string, ttl?: number): Promise<boolean> {
     const store = () => {
       const place = this.#placeOf(key);
-      return this.#parts.writes.setCopy(place.key, () => {
+      return this.#copies.set(place.key, (isLoaded) => {
         const json = fromEnvelope(check.anyText(envelope, "value"), place.owners, this.#isInKeyv6);
-        const expiresTooSoon = ttlMs && ttlMs < TTL_MS_MIN;
-        return json === undefined || expiresTooSoon ? undefined : { json, ttlMs: this.#ttlOf(ttlMs) };
+        const ttlMs = readTtl(ttl) ?? this.#defaultTtlMs(isLoaded);
+        if (!isLoaded) this.#warnOfWriteBehind(place.key);
+        return json === undefined || expiresTooSoon(ttlMs) ? undefined : { json, ttlMs };
       });
     };
-    return (await this.#logged(() => this.#unconfirmed(store()))) ?? false;
+    return this.#logged(() => this.#unconfirmed(store()));
   }
 
-  /** Returns false if the key did not exist, or if its invalidation is pending. It never deletes a row. */
+  /** Returns whether the key existed, or true if that is lost with the first attempt. It never deletes a row. */
   async delete(key: string): Promise<boolean> {
-    return (await this.#logged(() => this.#parts.writes.invalidate(this.#placeOf(key).key))) ?? false;
+    return this.#logged(() => {
+      const stored = this.#placeOf(key).key;
+      return this.#confirmed(stored, this.#parts.writes.invalidate(stored, true));
+    });
   }
 
   /** Invalidates the keys with the store's prefix and Keyv's namespace. In an outage, it may also hit other namespaces. */
   async clear(): Promise<void> {
     const owners = ["", ALIAS, BARE].map((kind) => ownerMark(this.#owner + kind));
-    const isOwn = (data: Buffer) => belongsTo(data, owners);
-    await this.#logged(() => this.#unconfirmed(this.#parts.writes.invalidateSome(this.#placeOf("", true).key, isOwn)));
+    await this.#logged(() => {
+      const prefix = this.#placeOf("", true).key;
+      const cleared = this.#parts.writes.invalidateSome(prefix, (data) => belongsTo(data, owners));
+      return this.#confirmed(prefix, this.#unconfirmed(cleared));
+    });
   }
 
-  /** Without this, Keyv 6 would list no keys and report no error. */
-  iterator(): never {
-    return check.invalid("iterator", "is not supported, because long keys are stored as hashes: use client.scan");
+  /** Yields each key with its value. It throws at the end if it has left out long keys, which are stored as hashes. */
+  // biome-ignore lint/suspicious/noExplicitAny: The type that Keyv 5 declares is not the one that it reads.
+  async *iterator(): AsyncGenerator<any, void> {
+    const prefix = this.#placeOf("", true).key;
+    let hashedCount = 0;
+    for await (const items of this.#parts.scope.pages(prefix)) {
+      for (const { key, value, ttlMs } of items) {
+        const isPending = this.#parts.scope.cluster.invalidations.covers(key.toString("latin1"));
+        const entry = !isPending && this.#entryOf(key.toString("utf8", prefix.length), value, Number(ttlMs));
+        if (entry && key[PREFIX_BYTES_MAX] === 0xff) hashedCount++;
+        else if (entry) yield entry;
+      }
+    }
+    if (hashedCount) check.invalid("iterator", `cannot list ${hashedCount} keys of over 1024 bytes: use shorter keys`);
+  }
+
+  /** Waits for pending invalidations. The client stays open, because others may share it. */
+  async disconnect(): Promise<void> {
+    await this.#parts.scope.cluster.invalidations.drain();
   }
 
   // Keyv 6 leaves the namespace to a store only if it has the following methods. Their calls share frames anyway.
 
   async has(key: string): Promise<boolean> {
-    return (await this.get(key)) !== undefined;
+    return (await this.#logged(() => this.#read(key, this.#parts.reads))) !== undefined;
   }
 
   async hasMany(keys: string[]): Promise<boolean[]> {
@@ -178,19 +224,78 @@ export class KeyvHoldfast extends EventEmitter {
     return this.#parts.scope.cluster.invalidations.track(write);
   }
 
-  #ttlOf(ttlMs: number | undefined): number {
-    if (!ttlMs) return this.#parts.scope.ttlMs;
-    return check.ttlMs(ttlMs > TTL_MS_MAX ? TTL_MS_MAX : ttlMs, "ttl");
+  #read(key: string, source: Pick<Copies, "get">): Promise<string | undefined> {
+    const place = this.#placeOf(key);
+    return source.get(place.key, (data, ttlMs) => toEnvelope(data, ttlMs, place.owners, this.#isInKeyv6));
   }
 
-  /** Keyv and cache-manager swallow most errors, so they are logged here. A pending invalidation is none. */
-  async #logged<Value>(call: () => Promise<Value>): Promise<Value | undefined> {
+  /** Returns the key and value as Keyv has passed them, or undefined if it is a marker or another's value. */
+  #entryOf(name: string, data: Buffer, ttlMs: number): [string, string] | undefined {
+    const hasLead = !this.#isInKeyv6 && this.namespace && !this.#getsBareKeys;
+    const isBare = !this.#isInKeyv6 && !belongsTo(data, [ownerMark(this.#owner)]);
+    const owners = [ownerMark(isBare ? this.#owner + BARE : this.#owner)];
+    try {
+      const envelope = isReserved(data) ? undefined : toEnvelope(data, ttlMs, owners, this.#isInKeyv6);
+      if (envelope === undefined) return undefined;
+      return [hasLead && !isBare ? `${this.namespace}:${name}` : name, envelope];
+    } catch {
+      return undefined;
+    }
+  }
+
+  /** Keyv passes a TTL of 0 as none, and both mean no expiry. Only what can be loaded again may expire all the same. */
+  #defaultTtlMs(isLoaded: boolean): number {
+    const { scope } = this.#parts;
+    if (isLoaded || scope.ttlMs === check.TTL_MS_MAX) return scope.ttlMs;
+    const remedy = "for a default TTL, give Keyv or cache-manager the option ttl";
+    scope.warnOnce("ttl", `a set without a TTL never expires, because ttlMs applies only to loaded values: ${remedy}`);
+    return check.TTL_MS_MAX;
+  }
+
+  #warnOfWriteBehind(key: Binary): void {
+    const { scope } = this.#parts;
+    if (!scope.hasWriteBehind(key)) return;
+    scope.warnOnce(
+      "row",
+      "Keyv's set never reaches the table of write-behind: change rows with the set of client.cache",
+    );
+  }
+
+  /** Waits for the retries of an invalidation that is pending, and throws if they are not confirmed in time. */
+  async #confirmed<Value>(name: Binary, invalidation: Promise<Value>): Promise<Value | boolean> {
+    const { scope } = this.#parts;
+    const { confirmInvalidations = true } = this.#options;
+    try {
+      return await (confirmInvalidations ? scope.cluster.invalidations.confirm(name, invalidation) : invalidation);
+    } catch (error) {
+      if (!(error instanceof InvalidationPendingError)) throw error;
+      if (!confirmInvalidations) return false;
+      const remedy =
+        "give Keyv 5 throwOnErrors: true to see that, or the store confirmInvalidations: false to accept it";
+      scope.warnOnce("delete", `the delete of ${loggedKey(name, scope.label)} is not confirmed yet: ${remedy}`);
+      throw error;
+    }
+  }
+
+  /** Keyv and cache-manager swallow most errors, so they are logged here. */
+  async #logged<Value>(call: () => Promise<Value>): Promise<Value> {
     try {
       return await call();
     } catch (error) {
-      if (error instanceof InvalidationPendingError) return undefined;
       this.#parts.scope.warn(`a call of Keyv has failed: ${(error as Error).message}`);
       throw error;
     }
   }
+}
+
+/** Returns undefined if there is none. Keyv 5 passes on text, as from an environment variable. */
+function readTtl(ttl: unknown): number | undefined {
+  if (ttl == null || ttl === "") return undefined;
+  const ttlMs = typeof ttl === "string" ? Number(ttl) : ttl;
+  if (typeof ttlMs !== "number" || Number.isNaN(ttlMs)) check.invalid("ttl", "must be a number of milliseconds");
+  return ttlMs === 0 ? check.TTL_MS_MAX : Math.min(Math.ceil(ttlMs), check.TTL_MS_MAX);
+}
+
+function expiresTooSoon(ttlMs: number | undefined): boolean {
+  return ttlMs !== undefined && ttlMs < check.TTL_MS_MIN;
 }

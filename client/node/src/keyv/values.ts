@@ -4,6 +4,7 @@
 // The key "user:17" without a namespace is stored in the same place as "17" in the namespace "user". So wherever that can
 // happen, white space after the value names its owner, and for all others the value is missing.
 import { createHash } from "node:crypto";
+import { TTL_MS_MAX } from "../arguments";
 import * as exact from "../exact-json";
 import type { Codec } from "../types";
 
@@ -12,6 +13,8 @@ const BIGINT_TAG = ":bigint:";
 const VERBATIM = "\0keyv:";
 const OWNER_LEAD = "\r\r";
 const OWNER_BITS = 32;
+/** A value without an expiry is stored with the longest TTL, which has run down a little since. */
+const FOR_EVER_MS_MIN = 0.9 * TTL_MS_MAX;
 
 /** The marks of the values that a key may read. It writes the first, which is empty if no other key can meet it. */
 export type Owners = readonly string[];
@@ -78,5 +81,6 @@ export function toEnvelope(data: Buffer, ttlMs: number, owners: Owners, hasBigin
   const text = ownText(data, owners);
   if (text.startsWith(VERBATIM)) return text.slice(VERBATIM.length);
   const value = exact.parse(text);
-  return value === undefined ? undefined : envelopeOf(value, ttlMs ? Date.now() + ttlMs : undefined, hasBigints);
+  const expires = ttlMs && ttlMs < FOR_EVER_MS_MIN ? Date.now() + ttlMs : undefined;
+  return value === undefined ? undefined : envelopeOf(value, expires, hasBigints);
 }

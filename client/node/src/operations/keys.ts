@@ -14,6 +14,7 @@ import { type Binary, NO_BYTES, Reader, Writer } from "../wire/protobuf";
 /** A node takes no larger operation, and a far larger one would end the stream for all calls. */
 const OPERATION_BYTES_MAX = 2 ** 20 + 4096;
 const PUT_OPTIONS_BYTES_MAX = 64;
+const TXN_TOUCH_FIELD = 6;
 const COMPARE = { key: check.binary, exists: check.flag, revision: check.revision };
 const checkStepKind = check.oneOf("get", "put", "delete", "increment");
 
@@ -31,7 +32,7 @@ const TOUCH: Kind = { name: "touch", field: 13 };
 const TXN: Kind = { name: "txn", field: 15 };
 
 /** With `removes`, write-behind also deletes the row. */
-type Deletion = check.Checked<typeof check.DELETE> & { removes?: boolean };
+type Deletion = check.Checked<typeof check.DELETE> & { removes?: boolean; returnsPrevious?: boolean };
 
 export function replyOf<Value>(header: Header__Output | null, value: Value): Reply<Value> {
   const token = header?.token ? toToken(header.token) : undefined;
@@ -168,7 +169,8 @@ function hasCondition({ ifAbsent, ifPresent, ifRevision }: check.Checked<typeof 
 }
 
 function encodeDelete(options: Deletion): Buffer {
-  return new Writer(16).optionalInt64(1, options.ifRevision).bool(5, options.removes).finish();
+  const writer = new Writer(16).optionalInt64(1, options.ifRevision).bool(2, options.returnsPrevious);
+  return writer.bool(5, options.removes).finish();
 }
 
 function encodeIncrement({ by = 1n, initial, minimum, maximum, ttlMs }: check.Checked<typeof check.INCREMENT>): Buffer {
@@ -199,6 +201,13 @@ export function increment(key: Binary, options: check.Checked<typeof check.INCRE
 /** ttlMs: 0 for no expiry. */
 export function touch(key: Binary, ttlMs: number): Operation<Result> {
   return new Write(TOUCH, key, new Writer(16).optionalInt64(1, BigInt(ttlMs)).finish(), true);
+}
+
+/** Restarts the TTL of a key that still has this revision. */
+export function touchIf(key: Binary, revision: bigint, ttlMs: number): Operation<Result> {
+  const isUnchanged = new Writer().binary(1, key).optionalInt64(2, revision).finish();
+  const renewal = new Writer().binary(1, key).message(TXN_TOUCH_FIELD, new Writer(16).uint(1, ttlMs).finish());
+  return new Transaction([key], [], new Writer().message(1, isUnchanged).message(2, renewal.finish()).finish());
 }
 
 /** A checked compare or step of a transaction. */
