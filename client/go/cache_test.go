@@ -131,8 +131,9 @@ func startInvalidation(ctx context.Context, cache *Cache[int]) pending {
 func TestAnInvalidationOutlastsAnElection(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
 		cache := newTestCache(cluster.connect(1), false)
-		startInvalidation(t.Context(), cache)
+		first := startInvalidation(t.Context(), cache)
 		cluster.next().succeed()
+		first.succeeds(t)
 		invalidation := startInvalidation(t.Context(), cache)
 		for began := time.Now(); time.Since(began) < 3*time.Second; {
 			cluster.next().refuse(pb.Reason_REASON_NO_QUORUM)
