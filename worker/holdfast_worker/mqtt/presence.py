@@ -239,8 +239,8 @@ class Presence:
         if not version and device.is_rejected and self._logs < LOGS_MAX:
             self._logs += 1
             code = device.rejection.partition(" ")[0]  # the rest may quote the request
-            text = "mqtt.rejected device=%s code=%s: `holdfast job show %s` explains the last rejection"
-            log.warning(text, logged_device(name), code, self._run.job.path)
+            advice = f"`holdfast job show {self._run.job.path}` explains the last rejection"
+            log.warning("mqtt.rejected device=%s code=%s: %s", logged_device(name), code, advice)
         return True
 
     # ---- the key that makes the notes valid ----
