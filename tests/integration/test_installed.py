@@ -36,6 +36,7 @@ CAN_DIFFER = (
     "unit/holdfast/_process",
     "unit/holdfast/_shared/network/test_channels.py",
     "unit/holdfast/patterns/_caches/test_decorator.py",
+    "unit/holdfast/patterns/_functions",
     "unit/holdfast/patterns/_values/test_arguments.py",
     "unit/holdfast/patterns/_values/test_codec.py",
     "unit/holdfast/patterns/_values/test_arguments_on_each_python.py",
@@ -169,6 +170,7 @@ def test_the_wheel_runs_a_cluster_and_passes_tests_with_other_pythons(
 ) -> None:
     """Each version that the package names as supported, if the machine has it."""
     monkeypatch.setenv("HYPOTHESIS_STORAGE_DIRECTORY", str(tmp_path / "hypothesis"))  # not in the checkout
+    monkeypatch.setenv("SECOND_PYTHON", sys.executable)  # it must share cached values with the other one
     python = next(pythons(version), None)
     if python is None:
         pytest.skip(f"not tried with Python {version}: run .ci/tools, with micromamba on the PATH")

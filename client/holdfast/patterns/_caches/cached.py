@@ -146,7 +146,9 @@ class Cached(Generic[K, V]):
         self._client, self._store = client, store
         self._settings = settings = Settings(prefix, ttl, options, write_behind=write_behind)
         is_batch = load is None and load_many is not None
-        self._codec = Codec(serializer, load or load_many, is_batch=is_batch, is_row=write_behind)
+        self._codec = Codec(
+            serializer, load or load_many, is_batch=is_batch, is_row=write_behind, prefix=settings.prefix
+        )
         one = load and Loader(load, "key", self._codec)
         many = load_many and Loader(load_many, "keys", self._codec)
         none = Loader(lambda _: None, "none", self._codec)

@@ -2,34 +2,39 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import hashlib
 import inspect
+import logging
 import sys
 from collections import Counter
-from collections.abc import Callable
-from pathlib import Path
-from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, cast
+from collections.abc import Callable, Iterable
+from types import FrameType
+from typing import Any, NamedTuple, ParamSpec, Protocol, TypeVar, Unpack, cast
 
 from holdfast._process.home_loop import running_loop
+from holdfast._shared.logged_keys import logged_key
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._arguments import Key
 from holdfast.patterns._caches.blocking import CachedInThreads
 from holdfast.patterns._caches.cached import Cached
+from holdfast.patterns._functions.definitions import Definition
+from holdfast.patterns._functions.identity import Identity, identify, prefix_of
 from holdfast.patterns._loading import tags
 from holdfast.patterns._loading.entries import Fetched, Lookup
 from holdfast.patterns._loading.loader import Loader, is_async
 from holdfast.patterns._loading.settings import Options, Ttl
 from holdfast.patterns._outages.callers import AnyClient, run_blocking
-from holdfast.patterns._values import arguments
+from holdfast.patterns._values import arguments, shapes
+from holdfast.patterns._values.annotated import as_annotated
+from holdfast.patterns._values.codec import Codec
+
+log = logging.getLogger("holdfast.patterns")
 
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
-
-# Maps a function's name and file to the module's spec and the lines that define cached functions of that
-# name.
-_definitions: dict[tuple[str, str], tuple[object, list[int]]] = {}
 
 
 class CachedFunction(Protocol[P, R_co]):
@@ -78,88 +83,144 @@ def cached(
     Args:
         client: A client, or a function that returns the current process's client.
         ttl: How long a result stays fresh, as in `Cached`.
-        prefix: The prefix of the keys. Defaults to the function's module and name.
+        prefix: The prefix of the keys, which also names the function: all processes that pass it share their
+            values. Without it, the prefix is the function's module and name, and only processes with the same
+            source share values.
         key: Takes the function's arguments and returns the cache key. It is required for methods, and for
             arguments that are not plain values, such as a database session.
         **options: The options of `Cached`. Here `tags` takes the function's arguments, and `concurrency`
             defaults to None.
     """
 
-    def decorate(function: Callable[P, R_co]) -> CachedFunction[P, R_co]:
+    def decorate(function: Callable[P, R_co], site: FrameType | None = None) -> CachedFunction[P, R_co]:
+        site = site or sys._getframe(1)
         if isinstance(function, staticmethod | classmethod):
-            return cast("CachedFunction[P, R_co]", type(function)(decorate(function.__func__)))
+            return cast("CachedFunction[P, R_co]", type(function)(decorate(function.__func__, site)))
         if not callable(function):
             raise wrong_type("function", "a function", function, "`@cached(...)` directly above `def`")
         name = getattr(function, "__qualname__", "<>")
         owner = getattr(function, "__self__", None)  # a bound method's instance is not among the arguments
         if prefix is None and ("<" in name or not (owner is None or inspect.ismodule(owner))):
             raise invalid("prefix", f"is needed, because several functions may be called {name}")
-        start = _default_prefix(function) if prefix is None else prefix
+        definition = Definition(function, key, options.get("serializer"), site)
         chosen: Any = {"concurrency": None, **options}
         kind = Cached if is_async(function) else CachedInThreads
-        calls = _Calls(
-            kind(client, prefix=start, load=cast("Any", function), ttl=ttl, **chosen), function, key
+        cache = kind(
+            client, prefix=prefix_of(definition, prefix), load=cast("Any", function), ttl=ttl, **chosen
         )
+        identity = identify(definition, client, cache._settings.prefix, is_named=prefix is not None)
+        calls = _Calls(cache, function, key, identity)
         return cast("CachedFunction[P, R_co]", _wrapper(calls, function))
 
     return decorate
+
+
+class _Bound(NamedTuple):
+    """The arguments of a call with their defaults. `values` has one for each parameter."""
+
+    args: Any
+    kwargs: Any
+    values: Iterable[Any]
 
 
 class _Calls:
     """Turns calls of a function into reads of its cache."""
 
     def __init__(
-        self, cache: Cached[Any, Any], function: Callable[..., Any], key: Callable[..., Key] | None
+        self,
+        cache: Cached[Any, Any],
+        function: Callable[..., Any],
+        key: Callable[..., Key] | None,
+        identity: Identity,
     ) -> None:
         self.cache = cache
-        self._function, self._key = function, key
+        self._function, self._key, self._identity = function, key, identity
         self._signature = _signature(function)
         self._hides_async = cache._blocks and is_async(inspect.unwrap(function))
+        self._checking_codec = cache._codec.storing_unless(identity.is_outdated)
+        self._has_warned = False
+        parameters = self._signature.parameters.values()
+        are_positional = all(each.kind <= each.POSITIONAL_OR_KEYWORD for each in parameters)
+        self._positional_count = len(parameters) if are_positional else -1
 
-    def _wanted(self, args: Any, kwargs: Any, *, with_tags: bool = False) -> Lookup:
-        settings, bound = self.cache._settings, self._signature.bind(*args, **kwargs)
+    def _bound(self, args: Any, kwargs: Any) -> _Bound:
+        if len(args) == self._positional_count and not kwargs:  # binding would slow every hit
+            return _Bound(args, kwargs, args)
+        bound = self._signature.bind(*args, **kwargs)
         bound.apply_defaults()
-        values = bound.arguments.values()
-        name = arguments.key_of(values) if self._key is None else self._key(*bound.args, **bound.kwargs)
-        shape = arguments.shape_of(values) if self._key is None else ""
-        names = (
-            tags.names_of(settings.tags(*bound.args, **bound.kwargs)) if settings.tags and with_tags else ()
-        )
-        return Lookup(settings.key_of(name), name, names, shape)
+        if self._key is not None or self.cache._settings.tags is not None:
+            args, kwargs = bound.args, bound.kwargs
+        return _Bound(args, kwargs, bound.arguments.values())
+
+    def _name(self, call: _Bound) -> Key:
+        return arguments.key_of(call.values) if self._key is None else self._key(*call.args, **call.kwargs)
 
     async def fetch(self, args: Any, kwargs: Any) -> Fetched[Any]:
-        wanted = self._wanted(args, kwargs, with_tags=True)
-        copied = functools.partial(self._for_refresh, wanted.key, args, kwargs)
+        settings, call = self.cache._settings, self._bound(args, kwargs)
+        # The codec is chosen before the mark, which another thread may make private at any time.
+        codec = self.cache._codec if self._identity.is_private else self._checking_codec
+        name = self._name(call)
+        key = settings.key_of(name)
+        mark = self._identity.mark_of(key)
+        if self._key is None:
+            shape = shapes.shape_of(call.values)
+        else:
+            shape = shapes.shape_of_key(name, call.values, is_shared=not mark)
+        names = tags.names_of(settings.tags(*call.args, **call.kwargs)) if settings.tags else ()
+        wanted = Lookup(key, name, names, mark + (shape or ""))
         function = (
             _refusing_coroutines(self._function) if self._hides_async and running_loop() else self._function
         )
-        loader = Loader(function, "call", self.cache._codec, args, kwargs, None, copied)
+        copied = functools.partial(self._for_refresh, codec, name, shape, args, kwargs)
+        loader = Loader(function, "call", codec, args, kwargs, None, copied)
+        if shape is None:
+            return await self._uncached(wanted, loader)
         if tenant := await transactions.tenant(is_async=not self.cache._blocks):
-            tag = _tag_of_all_tenants(wanted.key)
-            key = self.cache._settings.key_of(f"{tenant}/{tag}")
-            wanted = wanted._replace(key=key, tags=(*wanted.tags, tag))
+            tag = _tag_of_all_tenants(key)
+            wanted = wanted._replace(key=settings.key_of(f"{tenant}/{tag}"), tags=(*wanted.tags, tag))
             loader = loader._replace(is_bound_to_caller=True)
         return await self.cache._fetch(wanted, loader)
 
-    def _for_refresh(self, key: bytes, args: Any, kwargs: Any) -> Loader:
+    async def _uncached(self, wanted: Lookup, loader: Loader) -> Fetched[Any]:
+        if not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                "%s is not cached, because an argument holds a function or an object that names no value:"
+                " pass plain values, or `key=`",
+                logged_key(wanted.key, self.cache._settings.prefix),
+            )
+        return (await self.cache._uncached([wanted], loader))[wanted.key]
+
+    def _for_refresh(self, codec: Codec, name: Key, shape: str | None, args: Any, kwargs: Any) -> Loader:
         args, kwargs = _copied((args, kwargs))
 
         def call() -> Any:
-            if self._wanted(args, kwargs).key != key:
+            bound = self._bound(args, kwargs)
+            if self._name(bound) != name or (self._key is None and shapes.shape_of(bound.values) != shape):
                 raise ValueError("an argument has changed since the call: pass its key, not the object")
             return self._function(*args, **kwargs)
 
         async def awaited() -> Any:
             return await call()
 
-        return Loader(awaited if is_async(self._function) else call, "call", self.cache._codec)
+        return Loader(awaited if is_async(self._function) else call, "call", codec)
 
     async def invalidate(self, /, *args: Any, **kwargs: Any) -> None:
-        wanted = self._wanted(_with_self(self._function, args), kwargs)
-        scope = self.cache._scope([wanted.name])
+        scope = self.cache._scope(self._invalidated_names(_with_self(self._function, args), kwargs))
         if await transactions.tenant(is_async=False):  # any tenant, so the request's thread is not needed
-            scope = scope._replace(keys=frozenset([wanted.key, tags.key_of(_tag_of_all_tenants(wanted.key))]))
+            copies = (tags.key_of(_tag_of_all_tenants(key)) for key in scope.keys or ())
+            scope = scope._replace(keys=frozenset([*(scope.keys or ()), *copies]))
         await self.cache._invalidate(scope, (self._function, *args, *kwargs.values()))
+
+    def _invalidated_names(self, args: Any, kwargs: Any) -> list[Key]:
+        """Returns the key of a call, and that of the same call with the annotated types."""
+        names = [self._name(self._bound(args, kwargs))]
+        if converted := as_annotated(self._function, self._signature.bind(*args, **kwargs)):
+            with contextlib.suppress(Exception):  # then no such call has a key, and none is cached
+                name = self._name(self._bound(converted.args, converted.kwargs))
+                self.cache._settings.key_of(name)
+                names.append(name)
+        return names
 
 
 def _tag_of_all_tenants(key: bytes) -> str:
@@ -197,21 +258,6 @@ def _signature(function: Any) -> inspect.Signature:
     return inspect.signature(function)
 
 
-def _default_prefix(function: Any) -> str:
-    """Returns a function's default key prefix. Functions that reuse a name, as routes do, are numbered."""
-    name, inner = f"{_module_of(function)}.{function.__qualname__}", inspect.unwrap(function)
-    if not inspect.isfunction(inner):
-        return f"{name}/"
-    place, line = (name, inner.__code__.co_filename), inner.__code__.co_firstlineno
-    spec = inner.__globals__.get("__spec__")  # a reload makes a new one
-    if place not in _definitions or _definitions[place][0] is not spec:
-        _definitions[place] = spec, []
-    lines = _definitions[place][1]
-    if line not in lines:
-        lines.append(line)
-    return f"{name}/" if line == lines[0] else f"{name}#{lines.index(line) + 1}/"
-
-
 def _refusing_coroutines(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wraps a function so that it raises InvalidError if it returns a coroutine.
 
@@ -229,15 +275,6 @@ def _refusing_coroutines(function: Callable[..., Any]) -> Callable[..., Any]:
         return result
 
     return call
-
-
-def _module_of(function: Any) -> str:
-    """Returns the name of the function's module, using a script's import name instead of `__main__`."""
-    name = str(function.__module__)
-    if name not in {"__main__", "__mp_main__"}:
-        return name
-    known = vars(sys.modules[name])
-    return str(known["__spec__"].name if known.get("__spec__") else Path(known.get("__file__", name)).stem)
 
 
 def _with_self(function: Any, args: tuple[Any, ...]) -> tuple[Any, ...]:

@@ -295,11 +295,13 @@ def _shared_value(ticket: Ticket, loader: Loader, began_ms: float, settings: Set
         return {}
     if ticket.wanted.tags and shared.mark >= 0:  # its loader has not watched these tags
         return {}
+    if shared.shape not in (None, ticket.wanted.shape):
+        return {}
     if isinstance(shared.result, Exception):
         is_for_all = isinstance(shared.result, (LoadTimeoutError, NotStoredError, *settings.passes))
         if loader.kind != "call" or is_for_all:
             raise shared.result
-    elif shared.result.shape == ticket.wanted.shape:
+    else:
         with contextlib.suppress(Exception):  # as for a hit: this caller may expect another type
             return {ticket.wanted.key: loader.codec.decode(shared.result.data)}
     return {}

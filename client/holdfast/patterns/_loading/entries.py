@@ -7,6 +7,7 @@ Entries that need no header are the plain value, which any client can read.
 
 from __future__ import annotations
 
+import functools
 import json
 from collections.abc import Mapping
 from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar
@@ -44,7 +45,8 @@ class Lookup(NamedTuple):
         key: The full key in the cluster.
         name: The key as the caller gave it.
         tags: The tags that the entry must have.
-        shape: Distinguishes calls that have the same key; see `arguments.shape_of`.
+        shape: Distinguishes the functions and arguments that have the same key; see `identity.py` and
+            `shapes.py`.
     """
 
     key: bytes
@@ -100,6 +102,12 @@ def entry_of(reading: Reading | None) -> Entry | None:
         return Entry(reading.value)
     header, _, data = reading.value.removeprefix(ENTRY).partition(b"\n")
     try:
-        return Entry(data, **json.loads(header))
+        return Entry(data, *_header_fields(header))
     except (ValueError, TypeError):  # also the header of a later version
         return None
+
+
+@functools.lru_cache(maxsize=1024)
+def _header_fields(header: bytes) -> tuple[Any, ...]:
+    """Parses a header. Most values of a function have the same one, and parsing it would slow every hit."""
+    return Entry(b"", **json.loads(header))[1:]

@@ -356,9 +356,9 @@ class Loads:
             return
         read_ms = min(turn.began_ms, turn.since_ms)
         if ticket.mark and not ticket.tags and turn.since_ms >= ticket.unchanged_ms:
-            self._share(ticket, Shared(result, ticket.stored_ms or read_ms, ticket.mark))
+            self._share(ticket, Shared(result, ticket.stored_ms or read_ms, ticket.mark, ticket.wanted.shape))
         else:
-            self._share(ticket, Shared(result, read_ms))
+            self._share(ticket, Shared(result, read_ms, shape=ticket.wanted.shape))
 
     async def _store(self, turn: Turn, ticket: Ticket) -> None:
         """Stores a loaded value if it is still current and may be cached.

@@ -19,11 +19,13 @@ class Shared(NamedTuple):
         current_ms: The result is current for callers that began before this time.
         mark: The result is also current for callers that saw the marker with this revision. If a mark is set,
             both guarantees cover only the key, not its tags.
+        shape: That of the call that the result is for, or None if it is for every call with the key.
     """
 
     result: Entry | Exception
     current_ms: float
     mark: int = -1
+    shape: str | None = None
 
 
 @dataclass(eq=False, slots=True)

@@ -10,8 +10,8 @@ import inspect
 import json
 import re
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
-from datetime import date, datetime, time, timedelta
+from collections.abc import Iterable
+from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
@@ -22,7 +22,6 @@ from zoneinfo import ZoneInfo
 
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
 from holdfast.patterns._values.classes import GIVEN_FIELDS, attributes
-from holdfast.patterns._values.standard_types import SCALARS
 from holdfast.patterns._values.tagged import is_record, is_url
 
 READABLE_MAX: Final = 200  # longer arguments are hashed
@@ -31,59 +30,17 @@ READABLE_MAX: Final = 200  # longer arguments are hashed
 def key_of(arguments: Iterable[object]) -> str:
     """Returns the cache key for a call's arguments. Raises InvalidError if they cannot form a key."""
     try:
-        text = ",".join(map(_text, arguments))
+        text = ",".join(map(text_of, arguments))
     except RecursionError:
         raise invalid("key", "is needed, because an argument contains itself: pass `key=...`") from None
-    return text if len(text) <= READABLE_MAX else _hashed(text)
+    return text if len(text) <= READABLE_MAX else hashed(text)
 
 
-def shape_of(arguments: Iterable[object]) -> str:
-    """Returns a digest that distinguishes arguments with the same key, such as `(1, 2)` and `[1, 2]`.
-
-    It is empty for most arguments. Call it only with arguments that `key_of` accepts.
-    """
-    traits = list(_traits(enumerate(arguments), ""))
-    return _hashed("\n".join(sorted(traits)))[:16] if traits else ""
-
-
-def _traits(parts: Iterable[tuple[object, Any]], above: str) -> Iterator[str]:
-    """Yields the details of a call's arguments that the cache key omits, such as types, with paths."""
-    for name, value in parts:
-        kind = type(value)
-        if kind in SCALARS:
-            continue
-        place = f"{above}/{_text(name)}"
-        if isinstance(value, list | tuple | str | int | float | Enum) or is_record(kind):
-            given = next((getattr(value, slot) for slot in GIVEN_FIELDS if hasattr(value, slot)), ())
-            yield f"{place} {kind.__module__}.{kind.__qualname__} {sorted(given)}"
-        if isinstance(value, datetime | time) and (value.fold or _has_foreign_zone(value)):
-            yield f"{place} {value.fold} {value.tzinfo}"
-        if isinstance(value, list | tuple):
-            yield from _traits(enumerate(value), place)
-        elif isinstance(value, dict):
-            yield from _traits(((key, key) for key in value), f"{place} key")
-            yield from _traits(value.items(), place)
-        elif isinstance(value, set | frozenset):
-            yield from _traits(((item, item) for item in value), place)
-        elif is_record(kind) and not isinstance(value, Enum):
-            yield from _traits(_fields(value).items(), place)
-
-
-def _has_foreign_zone(value: datetime | time) -> bool:
-    """Returns whether the value's zone has a varying offset and is not a `ZoneInfo`.
-
-    Examples are the regional zones of pytz and dateutil. The key holds only the value's offset for such a
-    zone.
-    """
-    zone = value.tzinfo
-    return zone is not None and not isinstance(zone, ZoneInfo) and zone.utcoffset(None) is None
-
-
-def _hashed(text: str) -> str:
+def hashed(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()
 
 
-def _fields(record: Any) -> dict[str, Any]:
+def fields_of(record: Any) -> dict[str, Any]:
     """Returns a data object's fields, omitting cached properties and the list of explicitly set fields.
 
     Those two can differ between equal records.
@@ -99,14 +56,14 @@ def _fields(record: Any) -> dict[str, Any]:
     }
 
 
-def _text(value: object) -> str:
+def text_of(value: object) -> str:
     """Encodes an argument as text that is the same in every process.
 
-    Some values share a text, such as `(1, 2)` and `[1, 2]`; `shape_of` tells them apart.
+    Some values share a text, such as `(1, 2)` and `[1, 2]`; `shapes.py` tells them apart.
     """
     kind = type(value).__qualname__
     if isinstance(value, Enum):
-        return f"{kind}({_text(value.value)})"
+        return f"{kind}({text_of(value.value)})"
     if value is None or isinstance(value, str | int | float):
         return json.dumps(value)
     if isinstance(value, bytes | UUID | Decimal | date | time | timedelta):
@@ -114,16 +71,16 @@ def _text(value: object) -> str:
         return f"{kind}({value!s}{f' {zone.key}' if isinstance(zone, ZoneInfo) else ''})"
     if isinstance(value, list | tuple | OrderedDict):
         ordered = value.items() if isinstance(value, OrderedDict) else value
-        return f"{'' if kind in {'list', 'tuple'} else kind}[{','.join(map(_text, ordered))}]"
+        return f"{'' if kind in {'list', 'tuple'} else kind}[{','.join(map(text_of, ordered))}]"
     if isinstance(value, dict | set | frozenset):
-        if repeated := _repeated(value):
+        if repeated := repeated_in(value):
             kind, value = f"{kind}*", repeated
         items = value.items() if isinstance(value, dict) else value
-        return f"{kind}({','.join(sorted(map(_text, items)))})"
+        return f"{kind}({','.join(sorted(map(text_of, items)))})"
     return f"{kind}({_contents(value)})"
 
 
-def _repeated(query: Any) -> dict[Any, Any] | None:
+def repeated_in(query: Any) -> dict[Any, Any] | None:
     """Returns all values of a Flask or Django query that repeats a parameter, which `items` would hide."""
     lists = dict(query.lists()) if hasattr(type(query), "getlist") and hasattr(type(query), "lists") else {}
     return lists if any(len(values) != 1 for values in lists.values()) else None
@@ -144,9 +101,9 @@ def _contents(value: Any) -> str:
     if isinstance(value, PurePath | IPv4Address | IPv4Network):
         return json.dumps(str(value))
     if is_url(type(value)):
-        return _hashed(str(value))
+        return hashed(str(value))
     if is_record(type(value)):
-        return _hashed(_text(_fields(value)))
+        return hashed(text_of(fields_of(value)))
     if hasattr(type(value), "get_secret_value"):
-        return _hashed(_text(value.get_secret_value()))
+        return hashed(text_of(value.get_secret_value()))
     raise wrong_type("key", "arguments that name a value, or `@cached(key=...)`", value)

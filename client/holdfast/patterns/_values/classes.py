@@ -10,6 +10,7 @@ import re
 import sys
 from collections.abc import Iterable
 from enum import Enum
+from pathlib import Path
 from typing import Any, Final
 
 GIVEN_FIELDS: Final = ("__pydantic_fields_set__", "__fields_set__")
@@ -67,6 +68,14 @@ def annotations_of(owner: Any) -> dict[str, Any]:
 
         return annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF)
     return inspect.get_annotations(owner)
+
+
+def module_name(name: str, namespace: dict[str, Any] | None = None) -> str:
+    """Returns a module's name, with a script's import name in place of `__main__`."""
+    if name not in {"__main__", "__mp_main__"}:
+        return name
+    known = vars(sys.modules[name]) if namespace is None else namespace
+    return str(known["__spec__"].name if known.get("__spec__") else Path(known.get("__file__", name)).stem)
 
 
 def digest(texts: Iterable[str]) -> str:

@@ -1,7 +1,11 @@
-"""Serializes the values of one cache, and reports values that do not survive a round trip."""
+"""Serializes the values of one cache, and reports values that do not survive a round trip.
+
+Invariant: no error or warning has a key or a part of a value. So none quotes or chains another library's.
+"""
 
 from __future__ import annotations
 
+import copy as copying
 import functools
 import logging
 import warnings
@@ -9,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, NewType, get_origin
 
 from holdfast._shared.cached_values import ABSENT, ESCAPED, RESERVED
+from holdfast._shared.logged_keys import logged_key
 from holdfast._shared.protocol.argument_types import wrong_type
 from holdfast._shared.row_json import FieldPath
 from holdfast.patterns._errors import BadValueError, ChangedValueWarning
@@ -17,7 +22,7 @@ from holdfast.patterns._values.classes import GIVEN_FIELDS, attributes, has_equa
 from holdfast.patterns._values.default import DefaultSerializer
 from holdfast.patterns._values.return_types import ReturnType, annotation_of
 from holdfast.patterns._values.serializers import NOT_COMPARED, Serializer, as_bytes
-from holdfast.patterns._values.standard_types import Unsupported
+from holdfast.patterns._values.standard_types import Unfit, Unsupported
 
 log = logging.getLogger("holdfast.patterns")
 
@@ -52,6 +57,7 @@ class Codec:
         is_batch: Whether the function returns a mapping from keys to values.
         is_row: Whether values are written back to a table. A value that lacks a field is then reloaded,
             because its row may have that field.
+        prefix: The prefix of the cache's keys, for messages.
     """
 
     def __init__(
@@ -61,6 +67,7 @@ class Codec:
         *,
         is_batch: bool = False,
         is_row: bool = False,
+        prefix: bytes | None = None,
     ) -> None:
         is_own = all(callable(getattr(serializer, name, None)) for name in Serializer._fields)
         if not (is_own or serializer is None or _is_type(serializer)):
@@ -69,7 +76,8 @@ class Codec:
         self._own: Serializer[Any] | None = serializer if is_own else None
         self._type, self._function, self._is_batch = serializer, function, is_batch
         self._reloads = is_row and function is not None
-        self._is_row = is_row
+        self._is_row, self._prefix = is_row, prefix
+        self._is_outdated: Callable[[], bool] | None = None
         self._warned: set[str] = set()
         self._for_calls: dict[tuple[Any, int], Codec] = {}
 
@@ -87,10 +95,16 @@ class Codec:
             return self
         name = annotation if isinstance(annotation, type) else repr(annotation), id(namespace)
         if (codec := self._for_calls.get(name)) is None:
-            codec = Codec(None, None)
+            codec = Codec(None, None, prefix=self._prefix)
             codec._default = DefaultSerializer(ReturnType(annotation, namespace), may_use_typed=False)
             if len(self._for_calls) < _FOR_CALLS_MAX:
                 self._for_calls[name] = codec
+        return codec
+
+    def storing_unless(self, is_outdated: Callable[[], bool]) -> Codec:
+        """Returns a codec that asks `is_outdated` after each load, and then lets nothing be cached."""
+        codec = copying.copy(self)
+        codec._is_outdated = is_outdated
         return codec
 
     @functools.cached_property
@@ -110,6 +124,8 @@ class Codec:
 
     def encode_loaded(self, value: Any, key: bytes) -> Encoded:
         """Serializes the result of a load. The caller gets that result even if it cannot be cached."""
+        if self._is_outdated is not None and self._is_outdated():
+            return Encoded(None, value)
         try:
             return self.encode(value, key)
         except BadValueError as error:
@@ -123,14 +139,14 @@ class Codec:
             if data is not None and not data.startswith(RESERVED):
                 return data
             raise BadValueError(
-                f"{_named(value, key)} is not written: {'it begins as a mark' if data else why}"
+                f"{self._named(value, key)} is not written: {'it begins as a mark' if data else why}"
             )
         try:
             data = self._default.dumps_plain(value)
             return rows.write(value, doubts) if doubts else data
-        except Exception as error:
-            message = f"{_named(value, key)} cannot be written as JSON ({_reason(error)}): {_ROW_ADVICE}"
-            raise BadValueError(message) from error
+        except Exception as error:  # noqa: BLE001 - its message may have the value
+            message = f"{self._named(value, key)} cannot be written as JSON ({_reason(error)}): {_ROW_ADVICE}"
+            raise BadValueError(message) from None
 
     def decode(self, data: bytes) -> Any:
         """Deserializes a value. It may raise any exception, which callers treat as a miss."""
@@ -151,26 +167,31 @@ class Codec:
         try:
             data = self._default.dumps(value)
             return Encoded(data, self._default.loads(data))
-        except Exception as error:
-            message = f"{_named(value, key)} cannot be serialized ({_reason(error)}): {_ADVICE}"
-            raise BadValueError(message) from error
+        except Exception as error:  # noqa: BLE001 - its message may have the value
+            message = f"{self._named(value, key)} cannot be serialized ({_reason(error)}): {_ADVICE}"
+            raise BadValueError(message) from None
 
     def _by_own(self, serializer: Serializer[Any], value: Any, key: bytes) -> Encoded:
         try:
             made = serializer.dumps(value)
             data = made.encode() if isinstance(made, str) else as_bytes(made)
             copy = serializer.loads(data)
-        except Exception as error:
-            message = f"{_named(value, key)} cannot be serialized ({error}): convert it"
-            raise BadValueError(f"{message}, or pass another `serializer`") from error
+        except Exception as error:  # noqa: BLE001 - its message may have the value
+            message = f"{self._named(value, key)} cannot be serialized ({_reason(error)}): convert it"
+            raise BadValueError(f"{message}, or pass another `serializer`") from None
         change = None if serializer.loads in NOT_COMPARED else difference(value, copy)
         if change and change.is_loss:
-            self._warn_once(f"{_named(value, key)} is not cached ({change.text})", "leave out `serializer`")
+            self._warn_once(
+                f"{self._named(value, key)} is not cached ({change.text})", "leave out `serializer`"
+            )
             return Encoded(None, value)
         if change:
             advice = "leave out `serializer`, or convert the value before you return it"
-            self._warn_once(f"its serializer changes {_named(value, key)} ({change.text})", advice)
+            self._warn_once(f"its serializer changes {self._named(value, key)} ({change.text})", advice)
         return Encoded(ESCAPED + data if data.startswith(RESERVED) else data, copy)
+
+    def _named(self, value: Any, key: bytes) -> str:
+        return f"the {type(value).__name__} for {logged_key(key, self._prefix)}"
 
     def _warn_once(self, what: str, advice: str) -> None:
         if advice not in self._warned:
@@ -184,14 +205,12 @@ def _is_type(given: Any) -> bool:
     return isinstance(given, type | NewType) or get_origin(given) is not None or is_alias
 
 
-def _named(value: Any, key: bytes) -> str:
-    return f"the {type(value).__name__} for {key!r}"
-
-
 def _reason(error: Exception) -> str:
     if isinstance(error, Unsupported):
         return f"value{error.path} holds an object of type {error.kind.__qualname__}"
-    return "it contains itself, or is nested too deeply" if isinstance(error, RecursionError) else str(error)
+    if isinstance(error, RecursionError):
+        return "it contains itself, or is nested too deeply"
+    return str(error) if isinstance(error, Unfit) else f"its serializer raised {type(error).__qualname__}"
 
 
 class Difference(NamedTuple):
@@ -224,7 +243,7 @@ def _differences(value: Any, copy: Any, path: str) -> Iterator[Difference]:
     if kind is not type(copy):
         yield Difference(f"{path} of type {kind.__qualname__} comes back as {type(copy).__qualname__}")
     elif isinstance(value, dict):
-        yield from _of_items(value, copy, path, "[{!r}]")
+        yield from _of_items(value, copy, path, "[...]")
     elif isinstance(value, list | tuple):
         yield from _of_items(dict(enumerate(value)), dict(enumerate(copy)), path, "[{}]")
     elif native_base(kind) is object:

@@ -21,7 +21,7 @@ from holdfast.patterns._values import rows, typed
 from holdfast.patterns._values.classes import digest, label_of
 from holdfast.patterns._values.return_types import ReturnType
 from holdfast.patterns._values.serializers import JSON
-from holdfast.patterns._values.standard_types import SCALARS
+from holdfast.patterns._values.standard_types import SCALARS, Unfit
 from holdfast.patterns._values.tagged import KnownClasses, Tagged, Tree
 
 TYPED: Final = RESERVED + b"typed:"
@@ -64,7 +64,7 @@ class DefaultSerializer:
                     return data
         data = TAGGED + self._tagged.dumps(tree) + mark
         if not self._gives(data, tree):
-            raise ValueError("it would come back changed")
+            raise Unfit("it would come back changed")
         return data
 
     def dumps_plain(self, value: Any) -> bytes:
@@ -89,14 +89,14 @@ class DefaultSerializer:
     def _plain(self, value: Any) -> bytes:
         if _is_plain(value):
             if (data := self.dumps(value)).startswith(RESERVED):
-                raise ValueError("JSON has no such number")
+                raise Unfit("JSON has no such number")
             return data
         data = rows.write(value)
         with contextlib.suppress(Exception):
             copy = self.loads(data)
             if type(copy) is type(value) and (copy == value or Tree(value).describes(copy)):
                 return data
-        raise ValueError("it would come back changed")
+        raise Unfit("it would come back changed")
 
     def loads(self, data: bytes) -> Any:
         """Deserializes a value in any of the stored forms. May raise any exception."""

@@ -14,6 +14,7 @@ import msgspec
 
 from holdfast._shared.row_json import AS_BASE64, AS_TEXT, AS_TIME, DEFAULT, FieldPath
 from holdfast.patterns._values.classes import attributes
+from holdfast.patterns._values.standard_types import Unfit
 
 _BINARY: Final = (bytes, bytearray, memoryview)
 
@@ -86,9 +87,9 @@ def _of_model(model: Any) -> Any:
     if isinstance(model, msgspec.Raw):
         return _Written(bytes(model))
     if not hasattr(model, "model_dump"):
-        raise TypeError(f"it holds an object of type {type(model).__qualname__}")
-    given = model.model_dump(mode="json", by_alias=True, exclude_unset=True)
-    return _corrected(model.model_dump(mode="json", by_alias=True), model.model_dump(by_alias=True), given)
+        raise Unfit(f"it holds an object of type {type(model).__qualname__}")
+    dump = functools.partial(model.model_dump, by_alias=True, warnings=False)  # its warnings show values
+    return _corrected(dump(mode="json"), dump(), dump(mode="json", exclude_unset=True))
 
 
 def _corrected(written: Any, value: Any, given: Any) -> Any:
@@ -118,6 +119,6 @@ def _string(written: str, value: Any) -> Any:
     if isinstance(value, _BINARY):
         marks = {base64.b64encode(value): AS_BASE64, base64.urlsafe_b64encode(value): AS_BASE64}
         if not (mark := AS_TEXT if written.encode() == value else marks.get(written.encode())):
-            raise ValueError("its model writes bytes neither as text nor as base64")
+            raise Unfit("its model writes bytes neither as text nor as base64")
         return _Written(mark + msgspec.json.encode(written))
     return written

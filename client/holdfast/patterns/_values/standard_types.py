@@ -35,6 +35,10 @@ class Unsupported(Exception):
         self.kind, self.path = kind, ""
 
 
+class Unfit(ValueError):
+    """A value cannot be stored. Unlike the messages of other errors, this one has no part of the value."""
+
+
 def _clock(value: datetime | time) -> str | list[Any]:
     """Encodes a time as ISO text, adding its fold and zone if the text cannot express them.
 

@@ -125,7 +125,7 @@ class Tree:
         if kind is list:
             return self._nodes(enumerate(value), "[{}]")
         if kind is dict:
-            items = self._nodes(value.items(), "[{!r}]")
+            items = self._nodes(value.items(), "[...]")
             if "$" not in value and all(type(key) is str for key in value):
                 return dict(zip(value, items, strict=True))
             return {"$": "dict", "v": list(zip(map(self._node, value), items, strict=True))}

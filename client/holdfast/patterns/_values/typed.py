@@ -93,7 +93,8 @@ def _pydantic_reader(annotation: Any) -> Callable[[bytes], Any]:
         """
         value, stored = adapter.validate_json(data), json.loads(data.replace(b'+00:00"', b'Z"'))
         again = (
-            adapter.dump_json(value, by_alias=by_alias, exclude_unset=True) for by_alias in (True, False)
+            adapter.dump_json(value, by_alias=by_alias, exclude_unset=True, warnings=False)
+            for by_alias in (True, False)
         )
         if b'"**********"' in data or (
             stored not in map(json.loads, again) and stored != json.loads(rows.write(value))

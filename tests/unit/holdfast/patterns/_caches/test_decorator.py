@@ -3,38 +3,69 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 import functools
-import importlib.machinery
+import uuid
+from collections import defaultdict
 
 import pytest
 from holdfast import InvalidError
 from holdfast.patterns import cached
+from holdfast.testing import FakeClient
 
 from tests.unit.holdfast.patterns.loaders import PATIENT
 
-ROUTES = """
-@route
-@cached(client, ttl=60, cache_timeout=30)
-def read(number):
-    return "user"
 
-@route
-@cached(client, ttl=60, cache_timeout=30)
-def read(number):
-    return "order"
-"""
+def test_invalidate_also_removes_the_call_with_the_annotated_types(client):
+    @cached(client, **PATIENT)
+    def row(number: int | None, name: str, *more: uuid.UUID, ratio: float = 1.0):
+        return 1
+
+    one = uuid.UUID(int=1)
+    row(17, "5", one, ratio=2.0)
+    row("17", 5, str(one), ratio=2)
+    row(18, "5")
+    row.invalidate("17", 5, str(one), ratio=2)
+    row.invalidate("no number", "5")
+    assert [item.key for item in client.scan()] == [b'f/18,"5",[],1.0']
 
 
-def test_functions_of_one_name_in_one_module_keep_their_results_apart(client):
-    """As routes and `singledispatch` have them. A reload gives the same prefixes, also after an edit."""
-    routes = []
-    module = {"__name__": "shop", "route": routes.append, "cached": cached, "client": client}
-    for source in (ROUTES, f"\n{ROUTES}"):
-        module["__spec__"] = importlib.machinery.ModuleSpec("shop", None)
-        exec(compile(source, "shop.py", "exec"), module)
+def test_what_key_returns_keeps_its_type_and_its_key(client):
+    shown = cached(client, key=lambda name: name, **PATIENT)(lambda name: repr(name))  # noqa: PLW0108
+    names = [17, "17", b"17", enum.IntEnum("Level", {"HIGH": 17}).HIGH, 17]
+    assert [*map(shown, names)] == [*map(repr, names)]
+    assert [item.key for item in client.scan()] == [b"f/17"]
 
-    assert [read(1) for read in routes] == ["user", "order"] * 2
-    assert [item.key for item in client.scan()] == [b"shop.read#2/1", b"shop.read/1"]
+
+def test_a_call_whose_arguments_cannot_be_told_apart_is_not_cached(client, caplog):
+    missing = cached(client, **PATIENT)(lambda counts: counts.default_factory())
+    assert [missing(defaultdict(lambda: 1)), missing(defaultdict(lambda: 2))] == [1, 2]
+    assert list(client.scan()) == []
+    assert ["`key=`" in message for message in caplog.messages] == [True]
+
+
+def test_a_waiting_call_does_not_get_the_error_of_other_arguments():
+    async def race():
+        client, is_loading, may_end = FakeClient(), asyncio.Event(), asyncio.Event()
+
+        @cached(client, passes=(KeyError,), **PATIENT)
+        async def size(items):
+            if isinstance(items, tuple):
+                is_loading.set()
+                await may_end.wait()
+                raise KeyError
+            return len(items)
+
+        first = asyncio.create_task(size((1, 2)))
+        await is_loading.wait()
+        second = asyncio.create_task(size([1, 2]))
+        for _ in range(50):  # the fake needs only turns of the loop
+            await asyncio.sleep(0)
+        may_end.set()
+        return await asyncio.gather(first, second, return_exceptions=True)
+
+    first, second = asyncio.run(race())
+    assert (type(first), second) == (KeyError, 2)
 
 
 def test_invalidate_takes_an_argument_of_any_name(client):

@@ -42,7 +42,7 @@ PLANTED = {
     "writes are ignored": (records.View, "has_written", False),
     "placeholders seem old": (markers.Ages, "read", lambda *_: -math.inf),
     "tags never change": (tags, "version_of", lambda _: "same"),
-    "every load is shared": (loads, "Shared", lambda found, *_: Shared(found, math.inf)),
+    "every load is shared": (loads, "Shared", lambda found, *_, **_named: Shared(found, math.inf)),
 }
 
 

@@ -13,7 +13,8 @@ import pydantic
 import pytest
 from django.utils.datastructures import MultiValueDict
 from holdfast import InvalidError
-from holdfast.patterns._values.arguments import key_of, shape_of
+from holdfast.patterns._values.arguments import key_of
+from holdfast.patterns._values.shapes import shape_of
 from werkzeug.datastructures import MultiDict
 
 

@@ -13,7 +13,8 @@ from uuid import UUID
 
 import pytest
 from holdfast.patterns import cached
-from holdfast.patterns._values.arguments import key_of, shape_of
+from holdfast.patterns._values.arguments import key_of
+from holdfast.patterns._values.shapes import shape_of
 from holdfast.testing import FakeBlockingClient
 
 Colour, Level = Enum("Colour", "RED", module="m"), IntEnum("Level", "LOW", module="m")
@@ -52,7 +53,7 @@ KEYS = [
         "83337cfd13a791b3",
     ),
     (datetime(2030, 1, 2, tzinfo=UTC), "datetime(2030-01-02 00:00:00+00:00)", ""),
-    ({"b": (1e22, None), "a": {2, 1}}, 'dict(["a",set(1,2)],["b",[1e+22,null]])', "ef603da0b68f1281"),
+    ({"b": (1e22, None), "a": {2, 1}}, 'dict(["a",set(1,2)],["b",[1e+22,null]])', "074ee006f7b023e1"),
     ([b"\xff", "\U0001fae9"], "[bytes(b'\\xff'),\"\\ud83e\\udee9\"]", "83337cfd13a791b3"),
 ]
 

@@ -11,6 +11,7 @@ import itertools
 import json
 import pickle
 import sys
+import traceback
 import types
 from collections.abc import Awaitable
 from datetime import UTC, date, datetime, timedelta, timezone, tzinfo
@@ -341,7 +342,7 @@ def test_a_value_of_a_class_that_has_changed_is_a_miss(form, monkeypatch):
 @pytest.mark.parametrize(
     ("value", "told"),
     [
-        ({"a": [Box(Session())]}, r"value\['a'\]\[0\].item holds an object of type Session.*PICKLE"),
+        ({"a": [Box(Session())]}, r"value\[\.\.\.\]\[0\].item holds an object of type Session.*PICKLE"),
         (datetime(2026, 1, 1, tzinfo=Seasonal()), "Seasonal"),
         (collections.defaultdict(lambda: 1, a=b""), "function"),
         (circle(), "contains itself"),
@@ -372,6 +373,32 @@ def test_a_chosen_serializer_may_convert_but_not_in_silence(serializer, value):
     with pytest.warns(ChangedValueWarning, match=r"changes .*value\["):
         data, returned = Codec(serializer, None).encode(value, b"k")
     assert_same(returned, json.loads(data))
+
+
+def quoting(value):
+    raise ValueError(f"cannot write {value}")
+
+
+@pytest.mark.parametrize(
+    ("serializer", "value"),
+    [
+        (None, {"hunter2": Session()}),
+        (JSON, {"hunter2": (1,)}),
+        (JSON, {("hunter2",): 1}),
+        (Serializer(quoting, bytes), "hunter2"),
+        (Serializer(str, int), "hunter2"),
+    ],
+)
+def test_no_warning_or_error_shows_a_key_or_a_value(serializer, value, caplog):
+    codec, key, told = Codec(serializer, None, prefix=b"shop.user/"), b"shop.user/hunter2", []
+    with pytest.warns(ChangedValueWarning, match="shop.user/#"):
+        codec.encode_loaded(value, key)
+    for encode in (codec.encode, codec.encode_bare):
+        try:
+            encode(value, key)
+        except BadValueError as error:
+            told += traceback.format_exception(error)
+    assert "hunter2" not in "".join(told) + caplog.text
 
 
 def test_an_object_that_loses_a_field_is_not_cached():

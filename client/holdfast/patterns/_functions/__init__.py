@@ -1,0 +1,1 @@
+"""Tells the functions of `@cached` apart, within a process and between programs."""
