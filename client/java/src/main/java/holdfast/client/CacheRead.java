@@ -24,6 +24,8 @@ final class CacheRead<V> {
     Optional<V> value;
     /** The stored form of that result, or null if it has none. */
     Optional<ByteString> bytes;
+    /** What the plain get has found, or null. */
+    Result found;
     /** Empty if the node has given none. */
     String ticket = "";
     /** How many loads of others it has met. */

@@ -11,7 +11,6 @@ import holdfast.v1.Types;
 import holdfast.v1.Types.Level;
 import holdfast.v1.Types.Reason;
 import java.io.InvalidClassException;
-import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
@@ -88,6 +87,7 @@ final class CacheStore {
             } catch (HoldfastException error) {
                 if (error.reason() != Reason.REASON_READ_ONLY) throw error;
             }
+            if (isCurrent) read.found = get.result;
             if (isCurrent && read.takeIfHit(get.result)) return;
             if (read.outcome != Outcome.BYPASS) read.outcome = Outcome.MISS;
             onMiss.run();
@@ -139,35 +139,8 @@ final class CacheStore {
         return send(new LoadCalls.Fill(key, ticket, request));
     }
 
-    /**
-     * Replaces what the key holds, and returns false if that may have stayed. The write names the revision or marker that
-     * it replaces, so an attempt that arrives late cannot undo an invalidation. If another write wins, that is as good.
-     */
-    boolean overwrite(ByteString key, Optional<ByteString> value) {
-        var bytes = value.map(Markers::escaped).orElse(Markers.ABSENT);
-        long ttlMs = value.isPresent() ? settings.ttl().ms : settings.absentTtlMs();
-        if (ttlMs == 0 || bytes.size() > Operations.VALUE_BYTES_MAX) return false;
-        var request =
-                LoadRequest.newBuilder().setWaitMs(0).setWithoutClaim(true).setTicketMs(ttlMs);
-        var load = new LoadCalls.Load(key, request, ticket -> {});
-        if (attempt(load) != null) return false;
-        refuseWriteBehind(key); // A new client has only now heard of the jobs.
-        var found = load.result;
-        if (!found.getTicket().isEmpty()) {
-            var fill = FillRequest.newBuilder().setTtlMs(ttlMs).setJitter(0);
-            value.ifPresentOrElse(fill::setValue, () -> fill.setAbsent(true));
-            var call = new LoadCalls.Fill(key, found.getTicket(), fill);
-            return send(call) || call.result != null;
-        }
-        if (found.getRevision() == 0) return false;
-        var ttl = Options.ttl(Duration.ofMillis(ttlMs));
-        var failure =
-                attempt(Operations.RAW.put(key, bytes, ttl, Options.CACHED, Options.ifRevision(found.getRevision())));
-        return failure == null || failure.getReason() == Reason.REASON_CONDITION_FAILED;
-    }
-
     /** Returns the failure, or null. */
-    private Types.Error attempt(Call<?> call) {
+    Types.Error attempt(Call<?> call) {
         call.usesBreaker = usesBreaker();
         var failure = caller.detach(call).join();
         noteOutage(failure != null && Failures.isOutage(failure));

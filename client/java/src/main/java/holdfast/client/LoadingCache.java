@@ -3,6 +3,7 @@ package holdfast.client;
 import static holdfast.client.Options.require;
 
 import com.google.protobuf.ByteString;
+import java.time.Duration;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.Callable;
@@ -70,6 +71,22 @@ public final class LoadingCache<V> {
     }
 
     /**
+     * Reads a key for a caller that could not load it. It takes no ticket, and passes on the exception of a codec that
+     * cannot decode the value. Returns nothing if the read has bypassed the cluster, as in an outage.
+     */
+    public Optional<Lookup<V>> peek(String key) {
+        var read = new CacheRead<>(wholeKey(key), codec);
+        store.find(read, () -> {
+            if (read.found != null && Markers.holdsResult(read.found))
+                read.take(Markers.resultIn(read.found.getValue()));
+        });
+        if (read.hasResult()) return Optional.of(new Lookup<>(true, read.value, Optional.empty()));
+        if (read.outcome == CacheRead.Outcome.BYPASS) return Optional.empty();
+        OpenTickets.open(read.key);
+        return Optional.of(new Lookup<>(false, Optional.empty(), Optional.empty()));
+    }
+
+    /**
      * Stores a value, unless the key was invalidated since {@link #lookUp} gave you the ticket. Returns whether it did.
      *
      * @param value must come from a snapshot of the database that is younger than the ticket
@@ -99,27 +116,63 @@ public final class LoadingCache<V> {
      * @throws IllegalStateException under a prefix with write-behind, which would ignore the value
      */
     public BooleanSupplier prepareOverwrite(String key, Optional<V> value) {
+        long ttlMs = value.isPresent() ? store.settings.ttl().ms : store.settings.absentTtlMs();
         var whole = wholeKey(key);
         store.refuseWriteBehind(whole);
         OpenTickets.close(whole);
-        BooleanSupplier write;
         try {
             var bytes = value.map(codec.encode());
-            write = () -> store.overwrite(whole, bytes);
+            var raw = withCodec(Codec.BYTES);
+            return orInvalidate(whole, () -> ttlMs > 0 && raw.tryOverwrite(key, bytes, Duration.ofMillis(ttlMs)));
         } catch (RuntimeException ofCodec) {
             store.telemetry.warnOfValue(ofCodec);
-            write = () -> false;
+            return orInvalidate(whole, () -> false);
         }
-        return orInvalidate(whole, write);
+    }
+
+    /**
+     * Stores a value that no database has, as {@link #prepareOverwrite} does, but invalidates nothing and throws if the
+     * value is refused. Returns false if the write is not confirmed, as in an outage.
+     */
+    public boolean tryOverwrite(String key, Optional<V> value, Duration ttl) {
+        var whole = wholeKey(key);
+        var stored = storedForm(value);
+        OpenTickets.close(whole);
+        if (pipeline.invalidations.covers(whole)) return false; // Its retry would delete the new value.
+        try {
+            return new DirectWrites(store).overwrite(whole, stored, Options.ttl(ttl));
+        } finally {
+            loads.detach(whole);
+        }
+    }
+
+    /**
+     * Stores a value that no database has, unless the key has a result, which it then returns as a hit. Of concurrent
+     * callers, only one stores. In an outage, it throws after the client's timeout.
+     */
+    public Lookup<V> overwriteIfMissing(String key, Optional<V> value, Duration ttl) {
+        var whole = wholeKey(key);
+        OpenTickets.close(whole);
+        var found = new DirectWrites(store).putIfAbsent(whole, storedForm(value), Options.ttl(ttl));
+        if (found != null) return new Lookup<>(true, Markers.resultIn(found).map(codec.decode()), Optional.empty());
+        loads.detach(whole);
+        return new Lookup<>(false, Optional.empty(), Optional.empty());
+    }
+
+    private ByteString storedForm(Optional<V> value) {
+        return value.map(codec.encode()).map(Markers::escaped).orElse(Markers.ABSENT);
     }
 
     private BooleanSupplier orInvalidate(ByteString whole, BooleanSupplier write) {
         return () -> {
             long deadline = store.deadlineOfInvalidation();
-            boolean isStored = write.getAsBoolean();
-            if (isStored) loads.detach(whole);
-            else invalidate(whole, deadline);
-            return isStored;
+            try {
+                if (write.getAsBoolean()) return true;
+            } catch (HoldfastException | IllegalArgumentException refusal) {
+                store.telemetry.warn("a value is not cached: " + refusal.getMessage());
+            }
+            invalidate(whole, deadline);
+            return false;
         };
     }
 

@@ -6,6 +6,7 @@ import holdfast.v1.CacheOuterClass.Put;
 import holdfast.v1.CacheOuterClass.Result;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 
@@ -33,6 +34,17 @@ final class Markers {
 
     static ByteString escaped(ByteString value) {
         return value.startsWith(RESERVED) ? ESCAPED.concat(value) : value;
+    }
+
+    /** Whether a key holds a value or the marker for absence. */
+    static boolean holdsResult(Result found) {
+        return Operations.exists(found) && !awaitsValue(found.getValue());
+    }
+
+    /** Returns the value in such a key, which is empty for absence. */
+    static Optional<ByteString> resultIn(ByteString stored) {
+        if (ABSENT.equals(stored)) return Optional.empty();
+        return Optional.of(stored.startsWith(ESCAPED) ? stored.substring(ESCAPED.size()) : stored);
     }
 
     /** Returns whether the value is a marker. */

@@ -26,9 +26,13 @@ import java.util.SortedSet;
 import java.util.TreeMap;
 import java.util.TreeSet;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Consumer;
 import java.util.function.Function;
 
-/** Java serialization that resolves only the classes of values which it has written, and only with the same fields. */
+/**
+ * Java serialization that resolves only {@link ValueClasses} and the classes of values which it has written, and only
+ * with the same fields.
+ */
 final class Serialization {
     static final ByteString MAGIC = ByteString.copyFrom(new byte[] {(byte) 0xac, (byte) 0xed});
 
@@ -36,14 +40,17 @@ final class Serialization {
             ObjectInputFilter.Config.createFilter("maxdepth=500;maxarray=" + 2 * Operations.VALUE_BYTES_MAX);
     private static final String ANY_TYPE = Object.class.getTypeName();
 
+    final ValueClasses named = new ValueClasses();
+
     private final Map<String, Class<?>> written = new ConcurrentHashMap<>();
 
     /**
      * Writes the name of the declared type, and then the value.
      *
      * @param whyNotJson is part of the message if the value is refused
+     * @param check gets the names of the value's classes that only this process could read, and may throw
      */
-    ByteString write(Object value, Type type, String whyNotJson) {
+    ByteString write(Object value, Type type, String whyNotJson, Consumer<SortedSet<String>> check) {
         var classes = new HashMap<String, Class<?>>();
         var output = ByteString.newOutput();
         String problem;
@@ -53,13 +60,14 @@ final class Serialization {
                 stream.writeObject(value);
             }
             var path = new Comparison().difference(value, read(output.toByteString(), type, classes::get));
-            if (path.isEmpty()) {
-                written.putAll(classes);
-                return output.toByteString();
-            }
-            problem = "value" + path.get() + " differs";
+            problem = path.map(place -> "value" + place + " differs").orElse(null);
         } catch (IOException | ClassNotFoundException | RuntimeException | StackOverflowError failure) {
-            problem = failure.toString();
+            problem = described(failure);
+        }
+        if (problem == null) {
+            check.accept(unnamedOf(classes.keySet()));
+            written.putAll(classes);
+            return output.toByteString();
         }
         var message = "%s. Java serialization fails too (%s): it needs Serializable parts, and no lazy ones";
         throw new UncacheableValueException(message.formatted(whyNotJson, problem), null);
@@ -67,10 +75,30 @@ final class Serialization {
 
     Object read(ByteString bytes, Type type) {
         try {
-            return read(bytes, type, written::get);
+            return read(bytes, type, this::find);
+        } catch (InvalidClassException refusal) {
+            throw new IllegalArgumentException(refusal.getMessage(), refusal);
         } catch (IOException | ClassNotFoundException failure) {
-            throw new IllegalArgumentException(failure.getMessage(), failure);
+            throw new IllegalArgumentException(described(failure));
         }
+    }
+
+    private Class<?> find(String name) {
+        var known = written.get(name);
+        return known == null ? named.find(name) : known;
+    }
+
+    private SortedSet<String> unnamedOf(Set<String> names) {
+        var unnamed = new TreeSet<>(names);
+        unnamed.removeIf(name -> named.find(name) != null);
+        return unnamed;
+    }
+
+    /** Only these two have messages that name a class and cannot quote the value. */
+    private static String described(Throwable failure) {
+        boolean namesClass = failure instanceof NotSerializableException || failure instanceof InvalidClassException;
+        if (!namesClass) return failure.getClass().getName();
+        return failure.toString().lines().findFirst().orElseThrow(); // Extended debug information follows.
     }
 
     private static Object read(ByteString bytes, Type type, Function<String, Class<?>> classes)
@@ -131,7 +159,7 @@ final class Serialization {
         @Override
         protected Class<?> resolveClass(ObjectStreamClass stored) throws InvalidClassException {
             var type = classes.apply(stored.getName());
-            if (type == null) throw new InvalidClassException(stored.getName(), "this process has not cached one yet");
+            if (type == null) throw new InvalidClassException(stored.getName(), "it is not a named class");
             var fields = ObjectStreamClass.lookupAny(type).getFields();
             if (!Arrays.toString(fields).equals(Arrays.toString(stored.getFields()))) {
                 throw new InvalidClassException(stored.getName(), "its fields have changed");

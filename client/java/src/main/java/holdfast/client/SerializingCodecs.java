@@ -3,7 +3,10 @@ package holdfast.client;
 import com.google.protobuf.ByteString;
 import java.lang.reflect.Type;
 import java.util.Map;
+import java.util.Set;
+import java.util.SortedSet;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Consumer;
 import java.util.function.Function;
 
 /**
@@ -11,8 +14,8 @@ import java.util.function.Function;
  * {@code Page} or an entity. With the type {@code Object}, it always does, because JSON does not tell its own type.
  * Other codecs stay as they are.
  *
- * <p>No class is loaded because stored bytes name it. The codecs decode only classes that they have encoded before, so
- * in each process the first value of a class is a miss.
+ * <p>No class is loaded because stored bytes name it. The codecs decode only the JDK's values and collections, the
+ * classes of the types that they were given, and classes that they have encoded before.
  */
 public final class SerializingCodecs implements Function<Type, Codec<Object>> {
     private final Function<Type, Codec<Object>> codecs;
@@ -29,23 +32,56 @@ public final class SerializingCodecs implements Function<Type, Codec<Object>> {
         return byType.computeIfAbsent(type, this::create);
     }
 
+    /** Lets all these codecs decode the classes of a type and of its fields. {@link #apply} does that too. */
+    public void name(Type type) {
+        serialization.named.add(type);
+    }
+
+    /** Whether the type's values are JSON or Java serialization, whose readers both ignore white space at the end. */
+    public boolean allowsPadding(Type type) {
+        return apply(type).decode() instanceof Decoder;
+    }
+
+    /** Whether these are the bytes of Java serialization. */
+    public static boolean isSerialized(ByteString bytes) {
+        return bytes.startsWith(Serialization.MAGIC);
+    }
+
+    /**
+     * Encodes a value that other processes must be able to decode.
+     *
+     * @param refusal gives the exception for a value with classes that nobody has named, from their names
+     */
+    public ByteString encodeForAll(Type type, Object value, Function<Set<String>, RuntimeException> refusal) {
+        if (!(apply(type).decode() instanceof Decoder own))
+            return apply(type).encode().apply(value);
+        return encode(own.json, type, value, unnamed -> {
+            if (!unnamed.isEmpty()) throw refusal.apply(unnamed);
+        });
+    }
+
     private Codec<Object> create(Type type) {
         var json = codecs.apply(type);
         if (!(json.decode() instanceof CheckingDecoder)) return json;
-        return new Codec<>(value -> encode(json, type, value), bytes -> decode(json, type, bytes));
+        name(type);
+        return new Codec<>(value -> encode(json, type, value, unnamed -> {}), new Decoder(json, type, serialization));
     }
 
-    private ByteString encode(Codec<Object> json, Type type, Object value) {
-        if (type == Object.class) return serialization.write(value, type, "its type is not declared");
+    private ByteString encode(Codec<Object> json, Type type, Object value, Consumer<SortedSet<String>> check) {
+        if (type == Object.class) return serialization.write(value, type, "its type is not declared", check);
         try {
             return json.encode().apply(value);
         } catch (UncacheableValueException refusal) {
-            return serialization.write(value, type, refusal.getMessage());
+            return serialization.write(value, type, refusal.getMessage(), check);
         }
     }
 
-    private Object decode(Codec<Object> json, Type type, ByteString bytes) {
-        boolean isJson = type != Object.class && !bytes.startsWith(Serialization.MAGIC);
-        return isJson ? CheckingDecoder.decodeCached(json, bytes) : serialization.read(bytes, type);
+    private record Decoder(Codec<Object> json, Type type, Serialization serialization)
+            implements Function<ByteString, Object> {
+        @Override
+        public Object apply(ByteString bytes) {
+            boolean isJson = type != Object.class && !isSerialized(bytes);
+            return isJson ? CheckingDecoder.decodeCached(json, bytes) : serialization.read(bytes, type);
+        }
     }
 }

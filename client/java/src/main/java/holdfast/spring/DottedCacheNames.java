@@ -31,7 +31,8 @@ final class DottedCacheNames extends AbstractBindHandler {
         if (!(bound instanceof HoldfastProperties properties)) return bound;
         var caches = new HashMap<>(properties.caches());
         var flat = binder.bind(CACHES, Bindable.mapOf(String.class, String.class));
-        for (var path : flat.orElse(Map.of()).keySet()) {
+        for (var indexed : flat.orElse(Map.of()).keySet()) {
+            var path = indexed.replaceFirst("(\\.\\d+|\\[\\d+])$", ""); // This is an item of value-classes.
             var name = path.substring(0, Math.max(0, path.lastIndexOf('.')));
             if (!name.contains(".")) continue;
             var place = ConfigurationPropertyName.adapt(CACHES + "." + name, '.');

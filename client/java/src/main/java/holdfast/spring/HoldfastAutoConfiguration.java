@@ -5,6 +5,7 @@ import holdfast.client.JsonCodec;
 import io.opentelemetry.api.OpenTelemetry;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.boot.SpringBootVersion;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
@@ -46,7 +47,7 @@ public final class HoldfastAutoConfiguration {
     HoldfastCacheManager cacheManager(Holdfast<?, ?> client, HoldfastProperties properties) {
         if (!ClassUtils.isPresent(
                 "tools.jackson.databind.json.JsonMapper", getClass().getClassLoader())) {
-            throw new IllegalStateException("Holdfast's caches need Jackson 3: add spring-boot-starter-jackson");
+            throw new IllegalStateException(missingJackson(SpringBootVersion.getVersion()));
         }
         return new HoldfastCacheManager(client, properties, JsonCodec::ofType);
     }
@@ -57,6 +58,12 @@ public final class HoldfastAutoConfiguration {
     @ConditionalOnMissingBean
     HoldfastCacheWiring holdfastCacheWiring(ListableBeanFactory beans) {
         return new HoldfastCacheWiring(beans);
+    }
+
+    static String missingJackson(String bootVersion) {
+        if (!bootVersion.startsWith("3.")) return "Holdfast's caches need Jackson 3: add spring-boot-starter-jackson";
+        return "Holdfast's caches need Spring Boot 4 and its Jackson 3, but this is Spring Boot " + bootVersion
+                + ": upgrade it, or remove holdfast.caches and holdfast.cache-defaults to use only the client";
     }
 
     /** An application that only uses the client keeps the caches that it has. */

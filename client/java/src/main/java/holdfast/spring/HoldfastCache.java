@@ -1,22 +1,22 @@
 package holdfast.spring;
 
 import com.google.protobuf.ByteString;
-import holdfast.client.Codec;
 import holdfast.client.LoadingCache;
-import java.lang.reflect.Type;
+import holdfast.spring.CacheKeys.UnfitKeyException;
 import java.util.List;
+import java.util.Optional;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
-import java.util.function.Function;
 import java.util.function.Supplier;
 import org.springframework.cache.Cache;
 import org.springframework.cache.support.SimpleValueWrapper;
 
 /**
- * Spring's view of a {@link LoadingCache}. A value is stored only with a ticket that is older than the snapshot from
- * which it was read. A put has no such ticket, so it evicts, unless the cache has the setting store-puts.
+ * Spring's view of a {@link LoadingCache}. A loaded value is stored only with a ticket that is older than the snapshot
+ * from which it was read. A put has no such ticket, so it stores only with the setting store-puts. A value that cannot be
+ * read is a miss for a caller with a loader, and an error for all others.
  */
 sealed class HoldfastCache implements Cache permits InvocationCache {
     /** The result of a hit, or null and what to do with the value that the caller then loads. */
@@ -24,17 +24,29 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
         static final Found UNCACHEABLE = new Found(null, value -> {});
     }
 
-    private static final int PUT_ATTEMPTS_MAX = 3;
+    /** Spring's own message has the key. */
+    private static final class LoadFailure extends ValueRetrievalException {
+        private static final long serialVersionUID = 1;
+        private final String cacheName;
 
-    private final Region region;
+        LoadFailure(String cacheName, Object key, Callable<?> loader, Exception cause) {
+            super(key, loader, cause);
+            this.cacheName = cacheName;
+        }
+
+        @Override
+        public String getMessage() {
+            return "a value of the cache \"" + cacheName + "\" could not be loaded";
+        }
+    }
+
+    final Region region;
+
     private final ValueType type;
-    private final Function<Type, Codec<Object>> codecs;
 
-    /** @param type null if it is not known */
-    HoldfastCache(Region region, ValueType type, Function<Type, Codec<Object>> codecs) {
+    HoldfastCache(Region region, ValueType type) {
         this.region = region;
         this.type = type;
-        this.codecs = codecs;
     }
 
     @Override
@@ -49,16 +61,25 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
 
     @Override
     public ValueWrapper get(Object key) {
-        return find(key).hit;
+        try {
+            return read(key, type);
+        } catch (IllegalStateException unreadable) {
+            if (AnnotatedMethods.isCaller()) return null; // The method is the loader.
+            throw unreadable;
+        }
     }
 
     @Override
-    @SuppressWarnings("unchecked") // The codec decodes to this class.
+    @SuppressWarnings("unchecked") // It is checked against the wrapper of a primitive class.
     public <T> T get(Object key, Class<T> wanted) {
-        var known = knownType(key);
-        boolean isKnown = wanted == null || wanted.isAssignableFrom(known.rawClass());
-        var hit = find(key, isKnown ? known.withoutMethod() : ValueType.of(wanted, codecs)).hit;
-        return hit == null ? null : (T) hit.get();
+        var named = wanted == null ? ValueType.ANY : region.named(wanted);
+        var hit = read(key, named.rawClass().isAssignableFrom(type.rawClass()) ? type : named);
+        var value = hit == null ? null : hit.get();
+        if (value == null || named.rawClass().isInstance(value)) return (T) value;
+        var message = "the value of %s is a %s, and not of the required type %s";
+        var logged = region.cache.loggedKey(CacheKeys.textOf(key));
+        throw new IllegalStateException(
+                message.formatted(logged, value.getClass().getName(), named.name()));
     }
 
     @Override
@@ -75,75 +96,79 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
 
     @Override
     public CompletableFuture<?> retrieve(Object key) {
-        var hit = get(key);
-        return hit == null ? null : CompletableFuture.completedFuture(hit);
+        return inFuture(() -> {
+            var hit = get(key);
+            return hit == null ? null : CompletableFuture.completedFuture(hit);
+        });
     }
 
     /** The lookup blocks, so that the method runs on its caller's thread, with its transaction and security context. */
     @Override
     @SuppressWarnings("unchecked") // The codec decodes to the loader's type.
     public <T> CompletableFuture<T> retrieve(Object key, Supplier<CompletableFuture<T>> loader) {
-        var found = find(key);
-        if (found.hit != null) return CompletableFuture.completedFuture((T) found.hit.get());
-        return loader.get().thenApply(value -> {
-            found.fill.accept(value);
-            return value;
+        return inFuture(() -> {
+            var found = find(key);
+            if (found.hit != null) return CompletableFuture.completedFuture((T) found.hit.get());
+            return loader.get().thenApply(value -> {
+                found.fill.accept(value);
+                return value;
+            });
         });
     }
 
     @Override
     public void put(Object key, Object value) {
-        if (!region.storesPuts) {
-            region.warnOnce("put and @CachePut only evict, because they could store an old row: " + remedy());
-            evict(key);
+        if (Boolean.TRUE.equals(region.storesPuts)) {
+            puts(key, value).putAfterCommit(encoded(key, value));
             return;
         }
-        var wanted = knownType(key);
-        var text = claim(key, wanted);
-        var write = region.cache.withCodec(wanted.codec()).prepareOverwrite(text, ValueType.fromResult(value));
-        if (defer(new Eviction(region, text))) transaction().deferFill(region, text, write::getAsBoolean);
-        else write.getAsBoolean();
+        var text = textOrNull(key);
+        if (text != null) puts(key, value).evictAfterCommit(new Eviction(region, text));
+        if (region.storesPuts != null) return;
+        if (!region.types.hasLoader || type.method() == null && !AnnotatedMethods.isCaller()) {
+            var message = "put does not store in the cache \"%1$s\", because it could store an old row: set"
+                    + " holdfast.caches.%1$s.store-puts to true to store, or to false to evict, or use get(key, loader)";
+            throw new UnsupportedOperationException(message.formatted(region.name));
+        }
+        region.warnOnce("@CachePut only evicts, because it could store an old row: set holdfast.caches." + region.name
+                + ".store-puts to true to store, or to false to end this warning");
     }
 
     /** As in Spring's own caches, it does not wait for the end of a transaction. */
     @Override
     public ValueWrapper putIfAbsent(Object key, Object value) {
-        if (!region.storesPuts) {
-            throw new UnsupportedOperationException(
-                    "putIfAbsent could store an old row in \"" + region.name + "\": " + remedy());
+        if (!Boolean.TRUE.equals(region.storesPuts)) {
+            var message = "putIfAbsent could store an old row in \"%1$s\": use get(key, loader), or set"
+                    + " holdfast.caches.%1$s.store-puts=true";
+            throw new UnsupportedOperationException(message.formatted(region.name));
         }
-        var wanted = knownType(key);
-        var text = claim(key, wanted);
-        var typed = region.cache.withCodec(wanted.codec());
-        for (int attempt = 0; attempt < PUT_ATTEMPTS_MAX; attempt++) {
-            var lookup = typed.lookUp(text);
-            if (lookup.isHit()) return new SimpleValueWrapper(wanted.toResult(lookup.value()));
-            if (lookup.ticket().isEmpty()) break;
-            if (typed.fill(text, lookup.ticket().get(), ValueType.fromResult(value))) return null;
-        }
-        throw new IllegalStateException("putIfAbsent has neither found nor stored a value in \"" + region.name
-                + "\": the cluster does not answer, or the value cannot be cached, as the log says");
+        var text = CacheKeys.textOf(key);
+        var bytes = type.fromResult(value).map(present -> region.values.encodePut(text, type, present));
+        var found = new StoredPut(region, text, bytes).runIfAbsent();
+        return found.isHit() ? wrapped(text, type, found.value()) : null;
     }
 
     @Override
     public void evict(Object key) {
-        evictAfterCommit(new Eviction(region, CacheKeys.textOf(key)));
+        var text = textOrNull(key);
+        if (text != null) evictions(key).evictAfterCommit(new Eviction(region, text));
     }
 
     @Override
     public boolean evictIfPresent(Object key) {
-        evictNowAndAfterCommit(new Eviction(region, CacheKeys.textOf(key)));
+        var text = textOrNull(key);
+        if (text != null) evictions(key).evictNowAndAfterCommit(new Eviction(region, text));
         return false; // Spring defines this as "not known".
     }
 
     @Override
     public void clear() {
-        evictAfterCommit(new Eviction(region, null));
+        evictions(null).evictAfterCommit(new Eviction(region, null));
     }
 
     @Override
     public boolean invalidate() {
-        evictNowAndAfterCommit(new Eviction(region, null));
+        evictions(null).evictNowAndAfterCommit(new Eviction(region, null));
         return false;
     }
 
@@ -156,36 +181,54 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
         return TransactionWork.suspended();
     }
 
-    final Found find(Object key) {
-        return find(key, knownType(key));
+    /** Returns null if a failure outside a transaction is thrown at once. */
+    LateFailures failuresOfCall() {
+        return null;
     }
 
-    private Object getOrLoad(Object key, Callable<?> loader) {
-        var wanted = knownType(key);
-        var hasLoaded = new AtomicBoolean();
-        var value = region.cache.withCodec(wanted.codec()).getOrLoad(claim(key, wanted), () -> {
-            hasLoaded.set(true);
-            region.misses.increment();
-            return ValueType.fromResult(load(key, loader));
-        });
-        if (!hasLoaded.get()) region.hits.increment();
-        return wanted.toResult(value);
+    /** Handles a failure that comes after the write has returned. The key is null for all keys. */
+    void failEviction(RuntimeException failure, Object key) {
+        throw failure;
     }
 
-    private Found find(Object key, ValueType wanted) {
-        var found = lookUp(claim(key, wanted), wanted);
+    void failPut(RuntimeException failure, Object key, Object value) {
+        throw failure;
+    }
+
+    /** Looks a key up for a caller that loads it after a miss. */
+    final Found find(Object given) {
+        var key = claimed(given);
+        var found = key == null ? Found.UNCACHEABLE : lookUp(key);
         (found.hit == null ? region.misses : region.hits).increment();
         return found;
     }
 
-    private Found lookUp(String text, ValueType wanted) {
+    private Object getOrLoad(Object given, Callable<?> loader) {
+        var key = claimed(given);
+        if (key == null) {
+            region.misses.increment();
+            return load(given, loader);
+        }
+        var hasLoaded = new AtomicBoolean();
+        var value = region.cache.withCodec(region.values.forLoader(key, type)).getOrLoad(key.text(), () -> {
+            hasLoaded.set(true);
+            region.misses.increment();
+            return type.fromResult(load(given, loader));
+        });
+        if (!hasLoaded.get()) region.hits.increment();
+        return type.toResult(value);
+    }
+
+    private Found lookUp(CacheKey key) {
+        var text = key.text();
         var transaction = transaction();
-        if (transaction != null && transaction.hasEvicted(region, text)) return Found.UNCACHEABLE;
-        if (suspended().stream().anyMatch(outer -> outer.hasEvicted(region, text))) return Found.UNCACHEABLE;
-        var typed = region.cache.withCodec(wanted.codec());
+        if (isEvictedByTransaction(text)) return Found.UNCACHEABLE;
+        var ownPut = transaction == null ? null : transaction.pendingPut(region, text);
+        if (ownPut != null) return new Found(wrapped(text, type, ownPut.value()), Found.UNCACHEABLE.fill);
+        var typed = region.cache.withCodec(region.values.forLoader(key, type));
         var lookup = typed.lookUp(text);
         if (lookup.isHit())
-            return new Found(new SimpleValueWrapper(wanted.toResult(lookup.value())), Found.UNCACHEABLE.fill);
+            return new Found(new SimpleValueWrapper(type.toResult(lookup.value())), Found.UNCACHEABLE.fill);
         if (lookup.ticket().isEmpty()) return Found.UNCACHEABLE;
         var ticket = lookup.ticket().get();
         if (transaction != null && !transaction.beganAfter(region.firstSeenAt(text, ticket))) return Found.UNCACHEABLE;
@@ -196,52 +239,111 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
         }
         return new Found(null, value -> {
             // It is encoded now, because the caller may change the object before the commit.
-            var fill = typed.prepareFill(text, ticket, ValueType.fromResult(value));
+            var fill = typed.prepareFill(text, ticket, type.fromResult(value));
             if (transaction == null) fill.getAsBoolean();
             else transaction.deferFill(region, text, fill::getAsBoolean);
         });
     }
 
-    private String claim(Object key, ValueType wanted) {
-        var text = CacheKeys.textOf(key);
-        region.types.claim(text, wanted);
-        return text;
-    }
-
-    private void evictAfterCommit(Eviction eviction) {
-        // Spring may evict for a method with REQUIRES_NEW after its commit, when the outer transaction is back.
-        if (!defer(eviction) || transaction().wasSuspended) eviction.run();
-    }
-
-    private void evictNowAndAfterCommit(Eviction eviction) {
-        defer(eviction);
-        eviction.run();
-    }
-
-    private boolean defer(Eviction eviction) {
-        // The write may have used the connection of an outer transaction of another manager.
-        suspended().forEach(outer -> outer.defer(eviction));
+    /** Reads a key for a caller that has no loader. */
+    private ValueWrapper read(Object key, ValueType expected) {
+        var text = textOrNull(key);
         var transaction = transaction();
-        return transaction != null && transaction.defer(eviction);
+        var ownPut = text == null || transaction == null ? null : transaction.pendingPut(region, text);
+        ValueWrapper hit = null;
+        if (ownPut != null) {
+            hit = wrapped(text, expected, ownPut.value());
+        } else if (text != null && !isEvictedByTransaction(text)) {
+            var found = region.cache.peek(text).filter(LoadingCache.Lookup::isHit);
+            if (found.isPresent()) hit = wrapped(text, expected, found.get().value());
+        }
+        (hit == null ? region.misses : region.hits).increment();
+        return hit;
     }
 
-    private ValueType knownType(Object key) {
-        if (type != null) return type;
-        return region.types.of(CacheKeys.textOf(key)).orElseGet(() -> ValueType.of(Object.class, codecs));
+    private ValueWrapper wrapped(String key, ValueType expected, Optional<ByteString> stored) {
+        var value = stored.map(bytes -> region.values.decodeStored(key, expected, bytes, region.cache::loggedKey));
+        return new SimpleValueWrapper(expected.toResult(value));
     }
 
-    private String remedy() {
-        return "use get(key, loader), or set holdfast.caches." + region.name + ".store-puts=true";
+    private boolean isEvictedByTransaction(String key) {
+        var transaction = transaction();
+        if (transaction != null && transaction.hasEvicted(region, key)) return true;
+        for (var outer : suspended()) {
+            if (outer.hasEvicted(region, key)) return true;
+        }
+        return false;
     }
 
-    private static <T> T load(Object key, Callable<T> loader) {
+    private StoredPut encoded(Object key, Object value) {
+        var text = CacheKeys.textOf(key);
+        try {
+            region.types.claim(text, type, Mark.ANY_KEY);
+            var bytes = type.fromResult(value).map(present -> region.values.encodePut(text, type, present));
+            return new StoredPut(region, text, bytes);
+        } catch (RuntimeException refusal) {
+            if (region.types.hasLoader) evict(key); // The row has changed all the same.
+            throw refusal;
+        }
+    }
+
+    /** Returns null if the call must run without the cache. */
+    private CacheKey claimed(Object given) {
+        var key = keyOrNull(given);
+        if (key == null || region.types.claim(key.text(), type, key.kinds())) return key;
+        region.warnOnce(type.method() + " is not cached for keys that have the text of another key, as 17 and \"17\""
+                + " do: give such keys one class, or caches of their own");
+        return null;
+    }
+
+    /** Returns null for a key under which nothing is ever stored. */
+    private CacheKey keyOrNull(Object key) {
+        try {
+            return CacheKeys.of(key);
+        } catch (UnfitKeyException unfit) {
+            region.warnOnce("calls are not cached: " + unfit.getMessage());
+            return null;
+        }
+    }
+
+    private String textOrNull(Object given) {
+        var key = keyOrNull(given);
+        return key == null ? null : key.text();
+    }
+
+    private CacheWrites evictions(Object key) {
+        return writes(failure -> failEviction(failure, key));
+    }
+
+    private CacheWrites puts(Object key, Object value) {
+        return writes(failure -> failPut(failure, key, value));
+    }
+
+    private CacheWrites writes(Consumer<RuntimeException> handler) {
+        var transaction = transaction();
+        var suspended = suspended();
+        boolean isOnlyLogged = !region.confirms && (transaction != null || !suspended.isEmpty());
+        return new CacheWrites(transaction, suspended, failuresOfCall(), isOnlyLogged ? LateFailures::log : handler);
+    }
+
+    /** Spring expects an annotated method's own exception at once, and all other callers expect it in the future. */
+    private <T> CompletableFuture<T> inFuture(Supplier<CompletableFuture<T>> start) {
+        try {
+            return start.get();
+        } catch (RuntimeException failure) {
+            if (type.method() != null || AnnotatedMethods.isCaller()) throw failure;
+            return CompletableFuture.failedFuture(failure);
+        }
+    }
+
+    private <T> T load(Object key, Callable<T> loader) {
         try {
             return loader.call();
         } catch (InterruptedException interrupted) {
             Thread.currentThread().interrupt();
-            throw new ValueRetrievalException(key, loader, interrupted);
+            throw new LoadFailure(region.name, key, loader, interrupted);
         } catch (Exception failure) {
-            throw new ValueRetrievalException(key, loader, failure);
+            throw new LoadFailure(region.name, key, loader, failure);
         }
     }
 }

@@ -3,56 +3,92 @@ package holdfast.spring;
 import holdfast.client.Codec;
 import holdfast.client.Holdfast;
 import holdfast.client.SerializingCodecs;
-import java.lang.reflect.Proxy;
+import java.lang.reflect.Method;
 import java.lang.reflect.Type;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Consumer;
 import java.util.function.Function;
+import java.util.function.Supplier;
 import org.springframework.aop.framework.AopProxyUtils;
-import org.springframework.aop.support.AopUtils;
+import org.springframework.beans.factory.BeanFactory;
+import org.springframework.beans.factory.BeanFactoryAware;
+import org.springframework.beans.factory.ListableBeanFactory;
+import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.cache.Cache;
 import org.springframework.cache.CacheManager;
+import org.springframework.cache.interceptor.BasicOperation;
+import org.springframework.cache.interceptor.CacheErrorHandler;
 import org.springframework.cache.interceptor.CacheEvictOperation;
 import org.springframework.cache.interceptor.CacheOperationInvocationContext;
 import org.springframework.cache.interceptor.CacheResolver;
-import org.springframework.core.MethodClassKey;
+import org.springframework.cache.interceptor.CacheableOperation;
+import org.springframework.cache.interceptor.SimpleCacheErrorHandler;
 
 /**
  * Spring's caches in Holdfast. It is also a CacheResolver, because only a resolver learns the type that a method
  * declares. Without Spring Boot, declare a {@link HoldfastCacheWiring} beside it.
  */
-public class HoldfastCacheManager implements CacheManager, CacheResolver {
+public class HoldfastCacheManager implements CacheManager, CacheResolver, BeanFactoryAware, SmartInitializingSingleton {
+    /** The client's default timeout, which is longer than an election. */
+    private static final Duration PATIENCE = Duration.ofSeconds(5);
+
+    private record Use(Class<?> operation, Set<String> caches, Method method, Class<?> targetClass) {}
+
     final Holdfast<?, ?> client;
     final HoldfastProperties properties;
+    /** Gets the failures of annotations that come after their commit. */
+    volatile Supplier<CacheErrorHandler> errorHandler = SimpleCacheErrorHandler::new;
 
+    private final Patience patience;
     private final Function<Type, Codec<Object>> codecs;
     private final Map<String, Region> regions = new ConcurrentHashMap<>();
-    private final Map<MethodClassKey, ValueType> types = new ConcurrentHashMap<>();
+    /** By the names of caches, some of which may never be used, or belong to another manager. */
+    private final Map<String, DeclaredTypes> declared = new ConcurrentHashMap<>();
+
+    private final Map<Use, ValueType> types = new ConcurrentHashMap<>();
     private final List<Consumer<Region>> observers = new ArrayList<>();
+    /** Null unless the manager is a bean. */
+    private AnnotatedMethods methods;
 
     /** @param codecs gives the codec for a declared type, as {@code JsonCodec::ofType} does: see {@link SerializingCodecs} */
     public HoldfastCacheManager(
             Holdfast<?, ?> client, HoldfastProperties properties, Function<Type, Codec<Object>> codecs) {
         this.client = client;
         this.properties = properties;
-        this.codecs = new SerializingCodecs(codecs);
+        this.codecs = codecs;
+        patience = new Patience(Objects.requireNonNullElse(properties.timeout(), PATIENCE));
         properties.caches().keySet().forEach(this::region);
     }
 
-    /** This view uses the type that the cache's methods have declared. Without one, values must be Serializable. */
+    @Override
+    public void setBeanFactory(BeanFactory beans) {
+        if (!(beans instanceof ListableBeanFactory listable)) return;
+        methods = new AnnotatedMethods(listable);
+        methods.visitNew(this::declare);
+    }
+
+    @Override
+    public void afterSingletonsInstantiated() {
+        if (methods != null) methods.visitNew(this::declare);
+    }
+
+    /** This view uses the types that the cache's methods declare. Other values must be Serializable, or of a named class. */
     @Override
     public Cache getCache(String name) {
-        return new HoldfastCache(region(name), null, codecs);
+        return new HoldfastCache(region(name), ValueType.ANY);
     }
 
     /** A view whose values have this type. */
     public Cache getCache(String name, Type type) {
-        return new HoldfastCache(region(name), ValueType.of(type, codecs), codecs);
+        var region = region(name);
+        return new HoldfastCache(region, region.named(type));
     }
 
     @Override
@@ -60,18 +96,34 @@ public class HoldfastCacheManager implements CacheManager, CacheResolver {
         return Set.copyOf(regions.keySet());
     }
 
+    /** Clears every cache, even if one of them fails. */
+    @Override
+    public void resetCaches() {
+        var failures = new LateFailures();
+        for (var name : getCacheNames()) failures.add(getCache(name)::clear);
+        failures.report();
+    }
+
     /** Whether an eviction of the key has failed and is being retried, so that others may still read the old value. */
     public boolean isEvictionPending(String name, Object key) {
-        return region(name).cache.isInvalidationPending(CacheKeys.textOf(key));
+        var cache = region(name).cache;
+        try {
+            return cache.isInvalidationPending(CacheKeys.textOf(key));
+        } catch (CacheKeys.UnfitKeyException neverCached) {
+            return false;
+        }
     }
 
     @Override
     public Collection<? extends Cache> resolveCaches(CacheOperationInvocationContext<?> context) {
         ValueType.refuseReactive(context.getMethod());
-        var type = context.getOperation() instanceof CacheEvictOperation ? null : typeOf(context);
-        return context.getOperation().getCacheNames().stream()
-                .map(name -> new InvocationCache(region(name), type, codecs))
-                .toList();
+        var operation = context.getOperation();
+        var type = declare(operation, context.getMethod(), AopProxyUtils.ultimateTargetClass(context.getTarget()));
+        var failures = operation instanceof CacheableOperation ? null : InvocationFailures.ofThisCall();
+        var caches = new ArrayList<Cache>(1);
+        for (var name : operation.getCacheNames())
+            caches.add(new InvocationCache(region(name), type, failures, errorHandler));
+        return caches;
     }
 
     /** Shows the observer each cache that exists, and each that is created later. */
@@ -80,13 +132,23 @@ public class HoldfastCacheManager implements CacheManager, CacheResolver {
         regions.values().forEach(observer);
     }
 
-    private ValueType typeOf(CacheOperationInvocationContext<?> context) {
-        var target = AopProxyUtils.ultimateTargetClass(context.getTarget());
-        // The methods of a JDK proxy, such as a repository, have lost their generic types.
-        var declaring = Proxy.isProxyClass(target) ? null : target;
-        return types.computeIfAbsent(
-                new MethodClassKey(context.getMethod(), target),
-                key -> ValueType.of(AopUtils.getMostSpecificMethod(context.getMethod(), declaring), target, codecs));
+    /** Tells the operation's caches of a method, and returns the type of its values. */
+    private ValueType declare(BasicOperation operation, Method method, Class<?> targetClass) {
+        if (operation instanceof CacheEvictOperation) return ValueType.ANY;
+        var use = new Use(operation.getClass(), operation.getCacheNames(), method, targetClass);
+        var known = types.get(use);
+        if (known != null) return known;
+        var type = ValueType.of(method, targetClass);
+        for (var name : operation.getCacheNames()) {
+            typesOf(name).add(type);
+            if (operation instanceof CacheableOperation) typesOf(name).hasLoader = true;
+        }
+        types.put(use, type);
+        return type;
+    }
+
+    private DeclaredTypes typesOf(String name) {
+        return declared.computeIfAbsent(name, unknown -> new DeclaredTypes(new SerializingCodecs(codecs)));
     }
 
     private Region region(String name) {
@@ -103,8 +165,7 @@ public class HoldfastCacheManager implements CacheManager, CacheResolver {
                 throw new IllegalArgumentException(message.formatted(prefix, other.prefix, name));
             }
         }
-        var cache = properties.cacheBuilder(client, name).build(Codec.BYTES);
-        var region = new Region(name, prefix, cache, properties.storesPuts(name));
+        var region = new Region(name, properties, client, typesOf(name), patience);
         regions.put(name, region);
         observers.forEach(observer -> observer.accept(region));
         return region;

@@ -52,7 +52,10 @@ public record HoldfastProperties(
     /**
      * See {@link CacheBuilder}. The prefix defaults to the cache's name and a slash.
      *
-     * @param storePuts makes put, putIfAbsent and CachePut store their values, although those may be old rows
+     * @param storePuts makes put, putIfAbsent and CachePut store their values, although those may be old rows. If
+     *     it is false, they evict.
+     * @param valueClasses may be read from Java serialization, with the classes of their fields
+     * @param confirmInvalidations is false if evictions and puts shall neither wait nor throw in an outage
      */
     public record Cache(
             String prefix,
@@ -61,13 +64,27 @@ public record HoldfastProperties(
             Double jitter,
             Duration maxStaleness,
             Integer maxBypassLoads,
-            Boolean storePuts) {
+            Boolean storePuts,
+            List<Class<?>> valueClasses,
+            Boolean confirmInvalidations) {
         private static final Cache UNSET = new Cache(null, null, null, null, null, null);
 
         @ConstructorBinding
         public Cache {}
 
-        /** A cache without the setting store-puts. */
+        /** A cache without the settings value-classes and confirm-invalidations. */
+        public Cache(
+                String prefix,
+                Duration ttl,
+                Duration absentTtl,
+                Double jitter,
+                Duration maxStaleness,
+                Integer maxBypassLoads,
+                Boolean storePuts) {
+            this(prefix, ttl, absentTtl, jitter, maxStaleness, maxBypassLoads, storePuts, null, null);
+        }
+
+        /** The same without store-puts. */
         public Cache(
                 String prefix,
                 Duration ttl,
@@ -115,15 +132,35 @@ public record HoldfastProperties(
                 endpoints, namespace, timeout, outageTimeout, apiToken, tls, nearCache, cacheDefaults, others);
     }
 
-    boolean storesPuts(String name) {
-        return setting(name, Cache::storePuts).orElse(false);
+    Optional<Boolean> storesPuts(String name) {
+        return setting(name, Cache::storePuts);
+    }
+
+    boolean confirmsInvalidations(String name) {
+        return setting(name, Cache::confirmInvalidations).orElse(true);
+    }
+
+    /** The cache's own, and those of all caches. */
+    List<Class<?>> valueClassesOf(String name) {
+        return Stream.of(cacheDefaults, caches.getOrDefault(name, Cache.UNSET))
+                .map(Cache::valueClasses)
+                .filter(Objects::nonNull)
+                .flatMap(List::stream)
+                .toList();
+    }
+
+    Duration ttlOf(String name) {
+        var missing = "the cache \"%1$s\" has no TTL: set holdfast.caches.%1$s.ttl or holdfast.cache-defaults.ttl";
+        return limit(name, Cache::ttl).orElseThrow(() -> new IllegalArgumentException(missing.formatted(name)));
+    }
+
+    Optional<Duration> absentTtlOf(String name) {
+        return limit(name, Cache::absentTtl);
     }
 
     CacheBuilder cacheBuilder(Holdfast<?, ?> client, String name) {
-        var missing = "the cache \"%1$s\" has no TTL: set holdfast.caches.%1$s.ttl or holdfast.cache-defaults.ttl";
-        var ttl = limit(name, Cache::ttl).orElseThrow(() -> new IllegalArgumentException(missing.formatted(name)));
-        var builder = client.cache(prefixOf(name), ttl);
-        limit(name, Cache::absentTtl).ifPresent(builder::absentTtl);
+        var builder = client.cache(prefixOf(name), ttlOf(name));
+        absentTtlOf(name).ifPresent(builder::absentTtl);
         setting(name, Cache::jitter).ifPresent(builder::jitter);
         setting(name, Cache::maxStaleness).ifPresent(builder::maxStaleness);
         setting(name, Cache::maxBypassLoads).ifPresent(builder::maxBypassLoads);

@@ -1,9 +1,8 @@
 package holdfast.spring;
 
-import holdfast.client.Codec;
-import java.lang.reflect.Type;
 import java.util.List;
-import java.util.function.Function;
+import java.util.function.Supplier;
+import org.springframework.cache.interceptor.CacheErrorHandler;
 
 /**
  * The cache for one annotation during one call of its method. Spring resolves caches anew for each, so this object can
@@ -12,11 +11,17 @@ import java.util.function.Function;
 final class InvocationCache extends HoldfastCache {
     private final TransactionWork callersTransaction = TransactionWork.current();
     private final List<TransactionWork> callersSuspended = TransactionWork.suspended();
+    private final LateFailures failuresOfCall;
+    private final Supplier<CacheErrorHandler> errorHandler;
     /** Null unless the annotation has read the cache. */
     private volatile Found found;
 
-    InvocationCache(Region region, ValueType type, Function<Type, Codec<Object>> codecs) {
-        super(region, type, codecs);
+    /** @param failuresOfCall may be null */
+    InvocationCache(
+            Region region, ValueType type, LateFailures failuresOfCall, Supplier<CacheErrorHandler> errorHandler) {
+        super(region, type);
+        this.failuresOfCall = failuresOfCall;
+        this.errorHandler = errorHandler;
     }
 
     @Override
@@ -40,5 +45,21 @@ final class InvocationCache extends HoldfastCache {
     @Override
     List<TransactionWork> suspended() {
         return callersSuspended;
+    }
+
+    @Override
+    LateFailures failuresOfCall() {
+        return failuresOfCall;
+    }
+
+    @Override
+    void failEviction(RuntimeException failure, Object key) {
+        if (key == null) errorHandler.get().handleCacheClearError(failure, this);
+        else errorHandler.get().handleCacheEvictError(failure, this, key);
+    }
+
+    @Override
+    void failPut(RuntimeException failure, Object key, Object value) {
+        errorHandler.get().handleCachePutError(failure, this, key, value);
     }
 }

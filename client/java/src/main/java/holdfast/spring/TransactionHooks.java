@@ -2,8 +2,10 @@ package holdfast.spring;
 
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
 import java.util.OptionalLong;
+import java.util.WeakHashMap;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.TransactionExecution;
@@ -18,6 +20,10 @@ final class TransactionHooks implements TransactionExecutionListener {
     private static final ThreadLocal<Long> BEGAN_NANOS = new ThreadLocal<>();
     /** The transactions that this thread has suspended. */
     private static final ThreadLocal<List<TransactionWork>> SUSPENDED = ThreadLocal.withInitial(ArrayList::new);
+
+    /** This thread's transactions whose end a listener will see. Spring skips listeners after some failures. */
+    private static final ThreadLocal<Map<TransactionExecution, TransactionWork>> OBSERVED =
+            ThreadLocal.withInitial(WeakHashMap::new);
 
     private TransactionHooks() {}
 
@@ -39,8 +45,12 @@ final class TransactionHooks implements TransactionExecutionListener {
         if (!TransactionSynchronizationManager.isActualTransactionActive()) return null;
         if (TransactionSynchronizationManager.isSynchronizationActive()) return findOrRegister(OptionalLong.empty());
         // This is a callback after the completion, which still uses the transaction's connection.
+        for (var observed : OBSERVED.get().values()) {
+            if (observed.isOver()) return observed;
+        }
         var over = new TransactionWork(OptionalLong.empty());
         over.finish();
+        over.failures.report();
         return over;
     }
 
@@ -57,7 +67,24 @@ final class TransactionHooks implements TransactionExecutionListener {
         boolean readsUncommitted = Objects.equals(isolation, TransactionDefinition.ISOLATION_READ_UNCOMMITTED);
         // An outer transaction of another manager keeps its connection, through which this one could read.
         boolean mayFill = !readsUncommitted && SUSPENDED.get().isEmpty();
-        findOrRegister(mayFill ? OptionalLong.of(BEGAN_NANOS.get()) : OptionalLong.empty());
+        var work = findOrRegister(mayFill ? OptionalLong.of(BEGAN_NANOS.get()) : OptionalLong.empty());
+        // The transaction of another manager may share the callbacks of an outer one, which then reports the failures.
+        if (!OBSERVED.get().containsValue(work)) OBSERVED.get().put(transaction, work);
+    }
+
+    /** This follows all of the transaction's callbacks, so an exception skips none of them, and reaches the caller. */
+    @Override
+    public void afterCommit(TransactionExecution transaction, Throwable failure) {
+        var work = OBSERVED.get().remove(transaction);
+        if (work == null) return;
+        if (failure == null) work.failures.report();
+        else work.failures.log();
+    }
+
+    @Override
+    public void afterRollback(TransactionExecution transaction, Throwable failure) {
+        var work = OBSERVED.get().remove(transaction);
+        if (work != null) work.failures.log();
     }
 
     private static TransactionWork findOrRegister(OptionalLong beganNanos) {
@@ -88,8 +115,13 @@ final class TransactionHooks implements TransactionExecutionListener {
         }
 
         @Override
+        public void savepoint(Object savepoint) {
+            work.noteSavepoint(savepoint);
+        }
+
+        @Override
         public void savepointRollback(Object savepoint) {
-            work.dropFills();
+            work.rollBack(savepoint);
         }
 
         @Override
@@ -101,8 +133,9 @@ final class TransactionHooks implements TransactionExecutionListener {
         /** It also evicts after a failure, because a commit that reports an error may have taken effect. */
         @Override
         public void afterCompletion(int status) {
-            if (status != STATUS_COMMITTED) work.dropFills();
+            if (status != STATUS_COMMITTED) work.rollBack(null);
             work.finish();
+            if (!OBSERVED.get().containsValue(work)) work.failures.log();
         }
     }
 }

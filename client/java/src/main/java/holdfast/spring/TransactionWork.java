@@ -1,24 +1,32 @@
 package holdfast.spring;
 
-import static java.lang.System.Logger.Level.ERROR;
-
-import holdfast.client.HoldfastException;
 import java.util.ArrayList;
 import java.util.HashMap;
-import java.util.LinkedHashSet;
+import java.util.IdentityHashMap;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.OptionalLong;
-import java.util.Set;
+import java.util.function.Consumer;
 import org.springframework.util.ClassUtils;
 
-/** The evictions and fills that wait for the end of one database transaction. Futures may add some on other threads. */
+/** The writes that wait for the end of one database transaction. Futures may add some on other threads. */
 final class TransactionWork {
     static final boolean HAS_SPRING_TX = ClassUtils.isPresent(
             "org.springframework.transaction.TransactionExecutionListener", TransactionWork.class.getClassLoader());
 
+    private record Put(StoredPut put, Consumer<RuntimeException> handler) {}
+
+    /** Of its own writes, and of those of the transactions inside it. */
+    final LateFailures failures = new LateFailures();
+
     private final OptionalLong beganNanos;
-    private final Set<Eviction> evictions = new LinkedHashSet<>();
+    /** Each with the handler of its failure. */
+    private final Map<Eviction, Consumer<RuntimeException>> evictions = new LinkedHashMap<>();
+    /** By their whole keys, like the fills. */
+    private final Map<String, Put> puts = new LinkedHashMap<>();
+
+    private final Map<Object, Map<String, Put>> putsAtSavepoints = new IdentityHashMap<>();
     private final Map<String, Runnable> fills = new HashMap<>();
     private boolean isOver;
     /** Whether an inner transaction, or code outside any, may have committed something meanwhile. */
@@ -46,15 +54,33 @@ final class TransactionWork {
         return hasKnownBeginning() && beganNanos.getAsLong() - nanos > 0;
     }
 
+    synchronized boolean isOver() {
+        return isOver;
+    }
+
     synchronized boolean hasEvicted(Region region, String key) {
-        return evictions.contains(new Eviction(region, key)) || evictions.contains(new Eviction(region, null));
+        return evictions.containsKey(new Eviction(region, key)) || evictions.containsKey(new Eviction(region, null));
+    }
+
+    /** Returns null unless the transaction will put the key. */
+    synchronized StoredPut pendingPut(Region region, String key) {
+        var pending = puts.isEmpty() ? null : puts.get(region.prefix + key);
+        return pending == null ? null : pending.put;
     }
 
     /** Returns false if the transaction is over, so that the caller must evict now. */
-    synchronized boolean defer(Eviction eviction) {
-        if (!isOver) evictions.add(eviction);
-        if (eviction.key() == null) fills.keySet().removeIf(key -> key.startsWith(eviction.region().prefix));
-        else fills.remove(eviction.region().prefix + eviction.key());
+    synchronized boolean defer(Eviction eviction, Consumer<RuntimeException> handler) {
+        if (!isOver) evictions.put(eviction, handler);
+        for (var keys : List.of(fills.keySet(), puts.keySet())) {
+            if (eviction.key() == null) keys.removeIf(key -> key.startsWith(eviction.region().prefix));
+            else keys.remove(eviction.region().prefix + eviction.key());
+        }
+        return !isOver;
+    }
+
+    /** Returns false if the transaction is over, so that the caller must put now. */
+    synchronized boolean defer(StoredPut put, Consumer<RuntimeException> handler) {
+        if (!isOver) puts.put(put.region().prefix + put.key(), new Put(put, handler));
         return !isOver;
     }
 
@@ -62,28 +88,52 @@ final class TransactionWork {
         if (!isOver) fills.put(region.prefix + key, fill);
     }
 
-    /** The values may have come from writes that were rolled back. */
-    synchronized void dropFills() {
-        fills.clear();
+    synchronized void noteSavepoint(Object savepoint) {
+        putsAtSavepoints.put(savepoint, Map.copyOf(puts));
     }
 
-    /** Evicts first, which voids the tickets of the evicted keys. */
+    /**
+     * Drops the values that may have come from writes which were rolled back.
+     *
+     * @param savepoint is null for the whole transaction
+     */
+    synchronized void rollBack(Object savepoint) {
+        fills.clear();
+        puts.clear();
+        puts.putAll(putsAtSavepoints.getOrDefault(savepoint, Map.of()));
+    }
+
+    /** Evicts first, which voids the tickets of the evicted keys. It keeps all failures for later. */
     void finish() {
-        var steps = new ArrayList<Runnable>();
+        Map<Eviction, Consumer<RuntimeException>> dueEvictions;
+        List<Put> duePuts;
+        List<Runnable> dueFills;
         synchronized (this) {
             isOver = true;
-            evictions.forEach(eviction -> steps.add(eviction::run));
-            steps.addAll(fills.values());
+            dueEvictions = new LinkedHashMap<>(evictions);
+            duePuts = List.copyOf(puts.values());
+            dueFills = List.copyOf(fills.values());
             evictions.clear();
-            fills.clear();
+            rollBack(null);
         }
-        for (var step : steps) {
-            try {
-                step.run();
-            } catch (HoldfastException | IllegalArgumentException refusal) { // An exception would suggest a rollback.
-                System.getLogger("holdfast")
-                        .log(ERROR, "An eviction after a transaction was refused, so the old value may stay.", refusal);
-            }
+        var outer = suspended();
+        var kept = outer.isEmpty() ? failures : outer.get(0).failures;
+        var confirmations = new ArrayList<Runnable>();
+        dueEvictions.forEach((eviction, handler) -> {
+            var confirmation = eviction.send();
+            confirmations.add(() -> run(confirmation, handler, kept));
+        });
+        // An open outer transaction repeats the evictions, and must not be kept waiting for them.
+        if (outer.stream().allMatch(TransactionWork::isOver)) confirmations.forEach(Runnable::run);
+        duePuts.forEach(due -> run(due.put::run, due.handler, kept));
+        dueFills.forEach(fill -> run(fill, LateFailures::log, kept));
+    }
+
+    private static void run(Runnable write, Consumer<RuntimeException> handler, LateFailures kept) {
+        try {
+            write.run();
+        } catch (RuntimeException failure) {
+            if (!kept.add(() -> handler.accept(failure))) LateFailures.log(failure);
         }
     }
 }

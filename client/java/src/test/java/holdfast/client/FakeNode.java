@@ -39,6 +39,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.function.BooleanSupplier;
 import java.util.function.Function;
 import java.util.function.Predicate;
 import java.util.logging.Logger;
@@ -132,6 +133,11 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
 
     public String endpoint() {
         return "127.0.0.1:" + port;
+    }
+
+    /** Refuses the operations of streams, as a shard without a leader does. */
+    public void refuseWhile(BooleanSupplier isDown) {
+        fate = arrival -> isDown.getAsBoolean() ? Fate.REFUSE_WITHOUT_QUORUM : Fate.SERVE;
     }
 
     /** Sends GOAWAY and frees its port, which it returns, but keeps its streams. So does a proxy that reloads. */
@@ -343,6 +349,10 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
         }
         revision++;
         var before = stored.getOrDefault(operation.getKey(), Result.getDefaultInstance());
+        if (operation.getPut().hasIfRevision() && operation.getPut().getIfRevision() != before.getRevision()) {
+            var failed = Failures.refused(Reason.REASON_CONDITION_FAILED, "another revision");
+            return Result.newBuilder().setError(failed).build();
+        }
         long sum = before.getNumber() + operation.getIncrement().getBy();
         var value = operation.hasPut() ? operation.getPut().getValue() : ByteString.copyFromUtf8("" + sum);
         var result = Result.newBuilder()

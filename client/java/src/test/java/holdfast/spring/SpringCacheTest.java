@@ -96,7 +96,9 @@ class SpringCacheTest {
     }
 
     private String stored() {
-        return client.get("row/" + key).map(Holdfast.Item::value).orElse(null);
+        return client.get("row/" + key)
+                .map(item -> item.value().stripTrailing())
+                .orElse(null);
     }
 
     @ParameterizedTest
@@ -275,7 +277,7 @@ class SpringCacheTest {
         assertEquals(2, cache.putIfAbsent(key, 3).get());
         transactions.executeWithoutResult(status -> {
             cache.put(key, 4);
-            assertEquals("2", client.get("a/" + key).orElseThrow().value());
+            assertEquals("2", client.get("a/" + key).orElseThrow().value().stripTrailing());
         });
         assertEquals(4, cache.get(key).get());
         transactions.executeWithoutResult(status -> {
