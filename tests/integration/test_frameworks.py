@@ -191,7 +191,7 @@ def test_a_service_starts_reads_and_writes_without_its_cluster(tmp_path):
         program = Program(tmp_path, f"127.0.0.1:{refusing.getsockname()[1]}", is_patient=False)
         with program.serving("uvicorn api:app --fd {fd}") as http:
             assert price(http) == 10
-            assert http.put("/products/17", json={"price": 20}).status_code == 204
+            assert http.put("/products/17", json={"price": 20}).status_code == 202
             assert price(http) == 20
 
 

@@ -363,8 +363,9 @@ def test_nothing_that_patterns_write_reaches_a_consumer_that_stores(client, clus
             assert await RateLimit(inner, prefix="calls", limit=5, per=60, cache_timeout=30).take("alice")
 
     assert cache.get_many([1, 2]) == ["row 1", "row 2"]
-    cache.set(3, "set")
-    assert [cache.fetch(key).source for key in (1, 3)] == ["cluster"] * 2
+    with pytest.raises(holdfast.InvalidError, match="write_behind"):
+        cache.set(3, "set")
+    assert [cache.fetch(key).source for key in (1, 2)] == ["cluster"] * 2
     cache.invalidate(1)
     cache.invalidate_tags("t")
     cache.invalidate_all()
