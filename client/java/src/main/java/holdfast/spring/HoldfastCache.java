@@ -43,6 +43,8 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
     final Region region;
 
     private final ValueType type;
+    /** The key of the latest miss of a get, which may have been for an annotation with another resolver. */
+    private volatile Object missedKey;
 
     HoldfastCache(Region region, ValueType type) {
         this.region = region;
@@ -61,12 +63,14 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
 
     @Override
     public ValueWrapper get(Object key) {
+        ValueWrapper hit = null;
         try {
-            return read(key, type);
+            hit = read(key, type);
         } catch (IllegalStateException unreadable) {
-            if (AnnotatedMethods.isCaller()) return null; // The method is the loader.
-            throw unreadable;
+            if (!AnnotatedMethods.isCaller()) throw unreadable; // Otherwise the method is the loader.
         }
+        if (hit == null) missedKey = key;
+        return hit;
     }
 
     @Override
@@ -118,12 +122,11 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
 
     @Override
     public void put(Object key, Object value) {
-        if (Boolean.TRUE.equals(region.storesPuts)) {
-            puts(key, value).putAfterCommit(encoded(key, value));
+        if (key.equals(missedKey) && AnnotatedMethods.isCaller()) {
+            putAfterMiss(key, value);
             return;
         }
-        var text = textOrNull(key);
-        if (text != null) puts(key, value).evictAfterCommit(new Eviction(region, text));
+        storeOrEvict(key, value, puts(key, value));
         if (region.storesPuts != null) return;
         if (!region.types.hasLoader || type.method() == null && !AnnotatedMethods.isCaller()) {
             var message = "put does not store in the cache \"%1$s\", because it could store an old row: set"
@@ -273,6 +276,30 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
             if (outer.hasEvicted(region, key)) return true;
         }
         return false;
+    }
+
+    /** Without this manager as its resolver, a method has no ticket. Its result is returned whatever happens here. */
+    @SuppressWarnings("PMD.NullAssignment") // A later put of the key follows no miss.
+    private void putAfterMiss(Object key, Object value) {
+        missedKey = null;
+        if (!Boolean.TRUE.equals(region.storesPuts))
+            region.warnOnce("@Cacheable stores nothing without sync = true: name the manager as its cacheResolver");
+        Consumer<RuntimeException> handler = failure -> region.warnOnce(
+                "a method's result is not cached: " + failure.getClass().getName());
+        try {
+            storeOrEvict(key, value, writes(handler));
+        } catch (RuntimeException failure) {
+            handler.accept(failure);
+        }
+    }
+
+    private void storeOrEvict(Object key, Object value, CacheWrites writes) {
+        if (Boolean.TRUE.equals(region.storesPuts)) {
+            writes.putAfterCommit(encoded(key, value));
+            return;
+        }
+        var text = textOrNull(key);
+        if (text != null) writes.evictAfterCommit(new Eviction(region, text));
     }
 
     private StoredPut encoded(Object key, Object value) {

@@ -90,6 +90,7 @@ class UnconfirmedWritesTest {
         assertThrows(UnconfirmedWriteException.class, () -> cutOff.writers().evictBefore(key, () -> events.add("ran")));
         assertEquals(List.of(), events);
         assertEquals("row", cutOff.readers().name(key, () -> "row"));
+        assertEquals("row", cutOff.readers().throughManager(key, () -> "row"));
         assertNull(cutOff.cache("logins").get(key));
     }
 
