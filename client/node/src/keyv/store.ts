@@ -24,7 +24,9 @@ const BARE = "\0bare";
 
 const OWN_OPTIONS = { confirmInvalidations: check.flag, guardLoads: check.flag, refreshThreshold: check.atLeast(0) };
 
-export type KeyvHoldfastOptions = Omit<CacheOptions, "codec" | "ttlMs"> & {
+export type KeyvHoldfastOptions = Omit<Omit<CacheOptions, "ttlMs"> & OwnOptions, "codec">;
+
+type OwnOptions = {
   /** The TTL of a loaded value that is given none: that of `wrap`, or of a `set` after a miss. Default: no expiry. */
   ttlMs?: number;
   /** False lets `delete` and `clear` return in an outage, while their retries are still pending. Default: true. */
