@@ -248,7 +248,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         # A hit in the near cache takes less time than a coroutine does.
         if bound_ms and (hit := caller.cluster.from_memory(name, bound_ms)) is not None:
             change = operations.transactions.find(name)
-            return loads(change.current if change else hit.value, default)
+            return loads(change.current if change else hit.value, name, default)
         return self._record_session_miss(
             operations, name, run_blocking(operations.get(caller, name, default))
         )

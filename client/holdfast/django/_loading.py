@@ -149,14 +149,14 @@ class _Codec(Codec):
             raise ValueError("it cannot be read")
         return _Pickled(data)
 
-    async def unpickle(self, caller: Caller, fetched: Fetched[Any]) -> Fetched[Any] | None:
+    async def unpickle(self, caller: Caller, key: bytes, fetched: Fetched[Any]) -> Fetched[Any] | None:
         """Unpickles a fetched value, or returns None if it is unreadable.
 
         `decode` rejects unreadable data from then on, so that it counts as missing.
         """
         if not isinstance(fetched.value, _Pickled):
             return fetched
-        if (value := await unpickled(caller, fetched.value.data)) is MISSING:
+        if (value := await unpickled(caller, key, fetched.value.data)) is MISSING:
             self._unreadable.add(fetched.value.data)
             return None
         return fetched._replace(value=value)
@@ -210,7 +210,7 @@ class Loading:
         """
         while True:
             fetched = await self._reader.fetch(caller, Lookup(load.key), load.loader)
-            if readable := await load.codec.unpickle(caller, fetched):
+            if readable := await load.codec.unpickle(caller, load.key, fetched):
                 return readable
 
     async def hit(self, caller: Caller, load: Load) -> Fetched[Any] | None:
@@ -220,4 +220,4 @@ class Loading:
             Lookup(load.key): await caller.read(load.key, bound_here(settings.bound_ms), settings.limit_s)
         }
         hit = (await self._reader.hits(caller, readings, load.loader, began_ms)).get(load.key)
-        return await load.codec.unpickle(caller, hit) if hit else None
+        return await load.codec.unpickle(caller, load.key, hit) if hit else None

@@ -65,9 +65,9 @@ class Operations:
 
     async def get(self, caller: Caller, key: bytes, default: Any = MISSING) -> Any:
         if change := self.transactions.find(key):
-            return await unpickled(caller, change.current, default)
+            return await unpickled(caller, key, change.current, default)
         reading = await self.store.read(caller, key)
-        return default if reading is None else await unpickled(caller, reading.value, default)
+        return default if reading is None else await unpickled(caller, key, reading.value, default)
 
     async def get_many(self, caller: Caller, keys: Collection[bytes]) -> dict[bytes, Any]:
         """Returns the value of each key, with `MISSING` for keys that have none."""
@@ -91,9 +91,9 @@ class Operations:
     async def get_for_update(self, caller: Caller, key: bytes) -> tuple[Any, int | None] | None:
         """Returns the value or `MISSING`, and its `left_ms`. Waits as a write does, and then returns None."""
         if change := self.transactions.find(key):
-            return await unpickled(caller, change.current), change.left_ms
+            return await unpickled(caller, key, change.current), change.left_ms
         reading = await caller.run(self.store.read_for_update(caller.cluster, key))
-        return None if reading is None else (await unpickled(caller, reading.value), _left_ms(reading))
+        return None if reading is None else (await unpickled(caller, key, reading.value), _left_ms(reading))
 
     async def scan(
         self, caller: Caller, prefix: bytes, matches: Matches, wait_policy: WaitPolicy
@@ -143,7 +143,7 @@ class Operations:
         has_custom_key: bool,
     ) -> Any:
         change = self.transactions.find(key)
-        if change and (value := await unpickled(caller, change.current)) is not MISSING:
+        if change and (value := await unpickled(caller, key, change.current)) is not MISSING:
             return value
         load = Load(caller, key, function, ttl_ms, self._loading.settings)
         if self._loading.settings.stale_ms:
@@ -180,7 +180,8 @@ class Operations:
                 self.protections.loaded(caller, load.key, revision)
             if revision != 0:
                 return value
-        return await unpickled(caller, data_of(await caller.read(load.key, None, self.store.limit_s)), value)
+        reading = await caller.read(load.key, None, self.store.limit_s)
+        return await unpickled(caller, load.key, data_of(reading), value)
 
     async def _winner(self, caller: Caller, load: Load, value: Any) -> Any:
         """Returns the value that is cached after a load, which another caller may have stored."""
@@ -189,7 +190,7 @@ class Operations:
         if load.result and (reading is None or reading.value == load.result.data):
             self.protections.loaded(caller, load.key, 0 if reading is None else reading.revision)
             return value
-        return await unpickled(caller, data_of(reading), value)
+        return await unpickled(caller, load.key, data_of(reading), value)
 
     async def keep(self, caller: Caller, key: bytes, value: Any, ttl_ms: int | None) -> None:
         """Buffers a value that only the caller's transaction can read, as it may be stale or uncommitted."""
@@ -266,7 +267,7 @@ class Operations:
         If the caller's transaction has set the key, the buffered value is incremented instead.
         """
         if change := self.transactions.find(key):
-            if (value := await unpickled(caller, change.current)) is MISSING:
+            if (value := await unpickled(caller, key, change.current)) is MISSING:
                 return MISSING
             if change.mark is not None:
                 total = value + delta
@@ -285,7 +286,7 @@ class Operations:
         """Increments with a compare-and-set loop, for floats, Decimals and numbers beyond 64 bits."""
         store, cluster = self.store, caller.cluster
         while (seen := await caller.run(store.read_for_update(cluster, key))) is not None:
-            if (value := await unpickled(caller, seen.value)) is MISSING:
+            if (value := await unpickled(caller, key, seen.value)) is MISSING:
                 return MISSING
             total = value + delta
             if (data := (await dumped(caller, {key: total}))[key]) is None:
@@ -321,7 +322,7 @@ class SessionOperations(Operations):
     async def get(self, caller: Caller, key: bytes, default: Any = MISSING) -> Any:
         reading = await self.store.read(caller, key)
         if reading is not None:
-            return await unpickled(caller, reading.value, default)
+            return await unpickled(caller, key, reading.value, default)
         is_for_django = default is None and not caller.cluster.invalidations.covers(key)
         return Unread(key) if is_for_django else default
 

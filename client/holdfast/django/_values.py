@@ -136,18 +136,18 @@ async def dumped(caller: Caller, values: Mapping[bytes, Any]) -> dict[bytes, byt
     return await in_django_thread(dump)
 
 
-async def unpickled(caller: Caller, data: bytes | None, default: Any = MISSING) -> Any:
+async def unpickled(caller: Caller, key: bytes, data: bytes | None, default: Any = MISSING) -> Any:
     """Deserializes a cached value, in Django's thread if that may run the application's code."""
     if _pickles_in_place(caller) or not _may_call_code(data):
-        return loads(data, default)
-    return await in_django_thread(lambda: loads(data, default))
+        return loads(data, key, default)
+    return await in_django_thread(lambda: loads(data, key, default))
 
 
 async def all_unpickled(caller: Caller, stored: Mapping[bytes, bytes | None]) -> dict[bytes, Any]:
     """Unpickles many values, switching to Django's thread at most once."""
 
     def load() -> dict[bytes, Any]:
-        return {key: loads(data) for key, data in stored.items()}
+        return {key: loads(data, key) for key, data in stored.items()}
 
     if _pickles_in_place(caller) or not any(map(_may_call_code, stored.values())):
         return load()
@@ -164,7 +164,7 @@ def _may_call_code(data: bytes | None) -> bool:
     )
 
 
-def loads(data: bytes | None, default: Any = MISSING) -> Any:
+def loads(data: bytes | None, key: bytes, default: Any = MISSING) -> Any:
     """Deserializes a value, or returns `default` if it is unreadable, as when its class no longer exists."""
     if data is None:
         return default
@@ -172,12 +172,13 @@ def loads(data: bytes | None, default: Any = MISSING) -> Any:
         if data[0] == _PICKLED:
             return pickle.loads(data)  # noqa: S301 - the format of all of Django's backends
         if data.startswith(REFRESHED):
-            return loads(data[1:], default)
+            return loads(data[1:], key, default)
         if data.startswith(_COMPRESSED):
             return pickle.loads(zlib.decompress(data[1:]))  # noqa: S301 - the same, compressed
         return default if data.startswith(RESERVED) else int(data)
     except Exception as error:  # noqa: BLE001 - a pickle may raise anything
-        log.warning("a cached value cannot be read (%s), so it counts as missing", logged_error(error))
+        name = logged_cache_key(key)
+        log.warning("the value of %s cannot be read (%s), so it counts as missing", name, logged_error(error))
         return default
 
 

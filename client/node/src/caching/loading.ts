@@ -5,6 +5,7 @@ import { HoldfastError } from "../errors";
 import { InexactError } from "../exact-json";
 import type { FillRequest } from "../generated/holdfast/v1/FillRequest";
 import type { LoadResponse__Output } from "../generated/holdfast/v1/LoadResponse";
+import { loggedKey } from "../logging";
 import { levelOf } from "../operations/keys";
 import * as loads from "../operations/loads";
 import { mayPass } from "../pipeline/attempts";
@@ -36,6 +37,10 @@ export class Loading {
     private readonly lookup: Lookup,
     private readonly wanted: Wanted,
   ) {}
+
+  private get loggedValue(): string {
+    return `the value of ${loggedKey(this.lookup.key, this.scope.label)}`;
+  }
 
   /** Never rejects. */
   async run(): Promise<Loaded> {
@@ -90,7 +95,7 @@ export class Loading {
     } catch (caught) {
       const error = caught as HoldfastError;
       if (error.reason !== "WRONG_TYPE" || scope.hasWriteBehind(lookup.key)) throw error;
-      scope.warn(`a value is not cached: ${error.message}`);
+      scope.warn(`${this.loggedValue} is not cached: ${error.message}`);
       return undefined;
     }
   }
@@ -112,7 +117,7 @@ export class Loading {
     } catch (error) {
       // The message of JSON.parse would quote the value.
       const why = error instanceof InexactError ? error.message : (error as Error)?.name;
-      this.scope.warn(`a value cannot be decoded (${why}), so it is loaded again`);
+      this.scope.warn(`${this.loggedValue} cannot be decoded (${why}), so it is loaded again`);
       return undefined;
     }
   }
@@ -130,7 +135,8 @@ export class Loading {
     this.currentAt = currentAt;
     const load = async () => {
       const row = await wanted.loader.call(undefined);
-      return row == null ? (row as Absence) : (scope.encodeLoaded(wanted.codec, row) ?? new Uncached(row));
+      if (row == null) return row as Absence;
+      return scope.encodeLoaded(this.lookup.key, wanted.codec, row) ?? new Uncached(row);
     };
     return cluster.telemetry.observeLoader(scope.label, () => enclose({ cluster, key: this.lookup.key }, load));
   }
@@ -173,7 +179,7 @@ export class Loading {
       return isNoted ? { ...result, ttlMs: shortTtlMs } : GIVE_UP;
     }
     if (data.length <= VALUE_BYTES_MAX) return { value: data, ttlMs, jitter };
-    scope.warn(`a value of ${data.length} bytes is not cached, because the limit is 1 MiB: cache its parts`);
+    scope.warn(`${this.loggedValue} is not cached, because its ${data.length} bytes exceed 1 MiB: cache its parts`);
     return GIVE_UP;
   }
 
@@ -181,7 +187,7 @@ export class Loading {
   private store(request: FillRequest): Promise<boolean> {
     const call = this.fill(request);
     call.catch(({ reason, message }: HoldfastError) => {
-      if (!mayPass(reason)) this.scope.warn(`a value is not cached: ${message}`);
+      if (!mayPass(reason)) this.scope.warn(`${this.loggedValue} is not cached: ${message}`);
     });
     return this.scope.cluster.outages.waitFor(this.lookup.key, call).catch(() => false);
   }

@@ -5,6 +5,7 @@ import * as check from "../arguments";
 import type { Cluster } from "../cluster";
 import * as exact from "../exact-json";
 import type { KeyValue__Output } from "../generated/holdfast/v1/KeyValue";
+import { loggedKey } from "../logging";
 import * as keys from "../operations/keys";
 import { scanPage } from "../operations/ranges";
 import { Pages, type SubmitOptions } from "../pipeline/call";
@@ -122,7 +123,7 @@ export class Scope {
   }
 
   /** Returns undefined, and warns once, unless a hit could return what the loader has returned. */
-  encodeLoaded(codec: Codec<unknown>, value: unknown): Buffer | undefined {
+  encodeLoaded(key: Binary, codec: Codec<unknown>, value: unknown): Buffer | undefined {
     try {
       const data = Buffer.from(codec.encode(value));
       this.decode(codec, data);
@@ -131,7 +132,7 @@ export class Scope {
       // The message of another error could quote the value.
       const why = error instanceof exact.InexactError ? error.message : `its codec throws ${(error as Error)?.name}`;
       const remedy = "return plain objects, arrays, dates, buffers and bigints, or give client.cache a codec";
-      this.warnOnce("value", `a value is not cached (${why}): ${remedy}`);
+      this.warnOnce("value", `the value of ${loggedKey(key, this.label)} is not cached (${why}): ${remedy}`);
       return undefined;
     }
   }

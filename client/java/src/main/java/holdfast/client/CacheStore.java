@@ -128,7 +128,8 @@ final class CacheStore {
     /** Returns whether the value, or its absence, was stored. */
     boolean fill(ByteString key, String ticket, Optional<ByteString> loaded) {
         boolean isTooLarge = loaded.isPresent() && loaded.get().size() > Operations.VALUE_BYTES_MAX;
-        if (isTooLarge) telemetry.warn("a value is not cached, because it has more than 1 MiB: cache its parts");
+        var message = "the value of %s is not cached, because it has more than 1 MiB: cache its parts";
+        if (isTooLarge) telemetry.warn(message.formatted(logged(key)));
         long ttlMs = loaded.isPresent() ? settings.ttl().ms : settings.absentTtlMs();
         if (isTooLarge || ttlMs == 0 || pipeline.invalidations.covers(key)) {
             giveUp(key, ticket);

@@ -79,11 +79,11 @@ final class CacheTelemetry {
     }
 
     /** Logs once, because the cause is in the program. */
-    void warnOfValue(RuntimeException ofCodec) {
+    void warnOfValue(String loggedKey, RuntimeException ofCodec) {
         var why = ofCodec instanceof UncacheableValueException
                 ? ofCodec.getMessage()
                 : "its codec throws " + ofCodec.getClass().getName() + ": convert the value, or use another Codec";
-        if (!hasWarnedOfValue.getAndSet(true)) log("a value is not cached: " + why);
+        if (!hasWarnedOfValue.getAndSet(true)) log("the value of " + loggedKey + " is not cached: " + why);
     }
 
     private void log(String problem) {

@@ -103,7 +103,7 @@ public final class LoadingCache<V> {
             var bytes = value.map(codec.encode());
             return () -> store.fill(whole, ticket, bytes);
         } catch (RuntimeException ofCodec) {
-            store.telemetry.warnOfValue(ofCodec);
+            store.telemetry.warnOfValue(store.logged(whole), ofCodec);
             return () -> false;
         }
     }
@@ -125,7 +125,7 @@ public final class LoadingCache<V> {
             var raw = withCodec(Codec.BYTES);
             return orInvalidate(whole, () -> ttlMs > 0 && raw.tryOverwrite(key, bytes, Duration.ofMillis(ttlMs)));
         } catch (RuntimeException ofCodec) {
-            store.telemetry.warnOfValue(ofCodec);
+            store.telemetry.warnOfValue(store.logged(whole), ofCodec);
             return orInvalidate(whole, () -> false);
         }
     }
@@ -266,7 +266,7 @@ public final class LoadingCache<V> {
         try {
             read.take(loaded.map(codec.encode()));
         } catch (RuntimeException ofCodec) {
-            store.telemetry.warnOfValue(ofCodec);
+            store.telemetry.warnOfValue(store.logged(read.key), ofCodec);
             read.value = loaded;
         }
     }
