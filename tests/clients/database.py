@@ -76,3 +76,12 @@ def serving():
         finally:
             database.shutdown()
             thread.join()
+
+
+def confirm_all(client, consumer):
+    """Plays a write-behind job, and returns the keys that it has received."""
+    keys = set()
+    while (page := client.changes.take(consumer)).changes:
+        keys |= {change.key for change in page.changes}
+        client.changes.confirm(page)
+    return keys

@@ -14,6 +14,7 @@ from collections import defaultdict
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import IO
 
 import pytest
 
@@ -76,9 +77,9 @@ def environment(endpoints: str, **variables: str) -> dict[str, str]:
 class Failed(Exception):
     """A client has reported an error."""
 
-    def __init__(self, reason="", outcome="", message="") -> None:
+    def __init__(self, reason="", outcome="", message="", trace="") -> None:
         super().__init__(f"{reason} {outcome}: {message}")
-        self.reason, self.outcome = reason, outcome
+        self.reason, self.outcome, self.trace = reason, outcome, trace
 
 
 def refusal(call, *words, **fields):
@@ -98,11 +99,12 @@ def frozen(cluster):
 
 
 class Driver:
-    """A running driver. It is killed at the end of its `with` block."""
+    """A running driver. It is killed at the end of its `with` block. `log` takes its standard error."""
 
-    def __init__(self, command: list[str], endpoints: str, **variables: str) -> None:
+    def __init__(self, command: list[str], endpoints: str, log: IO | None = None, **variables: str) -> None:
+        given = environment(endpoints, **variables)
         self._process = subprocess.Popen(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment(endpoints, **variables)
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, env=given
         )
         self._ids = itertools.count(1)
         self._waiting: dict[int, Future] = {}

@@ -11,7 +11,7 @@ from holdfast._shared.cached_values import ABSENT, LOADING, RESERVED, UNCLAIMED
 from holdfast.patterns import BlockingCached
 
 from tests.clients import near
-from tests.clients.database import BROKEN
+from tests.clients.database import BROKEN, confirm_all
 from tests.clients.driving import PACKAGES, PATIENT_MS, Failed, chosen, commands, frozen, plant, refusal
 from tests.integration.process_cluster import eventually
 
@@ -62,21 +62,6 @@ def test_many_callers_in_several_clients_cause_one_load(cache, database, stored,
     assert [answer.result(60) for answer in answers] == [[7] * 100] * 3
     assert database.reads == {"1": 1}
     assert json.loads(stored.get(f"{key}1").value) == {"version": 7}
-
-
-@packages
-def test_an_invalidation_wins_over_a_running_load(cache, database):
-    reader, writer = cache(), cache()
-    database.rows["1"] = 1
-    with database.held():
-        earlier = reader.send("get_or_load", keys=["1"])
-        database.await_reads(1)
-        database.rows["1"] = 2
-        writer("invalidate", key="1")
-        later = reader.send("get_or_load", keys=["1"] * 20)
-        for _ in range(5):  # The later callers reach the running load meanwhile.
-            reader("put", key="other", value="")
-    assert (earlier.result(60), later.result(60), read(writer)) == ([1], [2] * 20, 2)
 
 
 @packages
@@ -180,15 +165,6 @@ def test_write_behind_gets_writes_but_no_loaded_values(name, cache, connect, clu
     del database.rows["removed"]
     assert confirm_all(stored, name) == {f"{key}{row}".encode() for row in ("set", "removed", "uncached")}
     assert waiting.result(60) == [None]
-
-
-def confirm_all(client, consumer):
-    """Returns the keys that the consumer has received."""
-    keys = set()
-    while (page := client.changes.take(consumer)).changes:
-        keys |= {change.key for change in page.changes}
-        client.changes.confirm(page)
-    return keys
 
 
 # ---- markers ----

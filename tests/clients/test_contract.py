@@ -8,23 +8,26 @@ from __future__ import annotations
 import hashlib
 import itertools
 import random
-from concurrent.futures import wait
+import signal
+import uuid
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from datetime import UTC, datetime
+from functools import partial
 
+import holdfast
 import pytest
 from holdfast._shared.cached_values import LOADING
 
-from tests.clients.database import BROKEN
-from tests.clients.driving import PACKAGES, PATIENT_MS, Driver, chosen, commands, frozen
-from tests.integration.process_cluster import eventually
+from tests.clients import leaks
+from tests.clients.database import BROKEN, confirm_all
+from tests.clients.driving import Driver, commands, frozen
+from tests.clients.subjects import ADAPTERS, ALL_SUBJECTS, HOUR, IMPATIENT, LANGUAGES, SUBJECTS, Subject
+from tests.integration.process_cluster import eventually, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
-ADAPTERS = {"keyv": "node", "spring": "java"}
-LANGUAGES = chosen("python", *PACKAGES)
-SUBJECTS = [*LANGUAGES, *(adapter for adapter, language in ADAPTERS.items() if language in LANGUAGES)]
-HOUR = 3_600_000
 VALUES = 60
 TEXTS = [
     "",
@@ -45,26 +48,19 @@ ODD_HITS = {"python": 60, "spring": 60, "node": 16, "keyv": 16, "java": 12, "go"
 SHARED_HITS = 168
 """How many seeded values are hits in another type or language, if all six subjects take part."""
 ROWS = {"named": {"name": "a"}, "leveled": {"name": "a", "level": 5}, "graded": {"name": "a", "level": "5"}}
-
-
-class Subject:
-    """A client of one language or adapter."""
-
-    def __init__(self, name, driver, prefix, **settings):
-        self.name, self.prefix = name, prefix
-        self.client = driver.connect(**{"namespace": "shop", "outage_timeout_ms": PATIENT_MS} | settings)
-        self._adapter = {"adapter": True} if name in ADAPTERS else {}
-
-    def is_hit(self, key, kind, row):
-        """Makes a cached call, which must return what the uncached one would."""
-        result = self.client("cached_call", prefix=self.prefix, name=key, type=kind, row=row, **self._adapter)
-        assert result["is_equal"], f"{self.name} has read a wrong {kind} for {row}"
-        return not result["has_loaded"]
-
-    def before(self, database, ttl_ms=HOUR):
-        """Returns the client, with a cache in front of the database."""
-        self.client("cache", prefix=self.prefix, ttl_ms=ttl_ms, url=database.url, **self._adapter)
-        return self.client
+SAMPLES = {
+    "python": ["secret", "None", "empty", "numbers", "ordered"],
+    "go": ["secret", "secret field", "nil", "ErrNotFound", "wrapped ErrNotFound", "empty", "numbers"],
+    "node": ["secret", "secret field", "null", "undefined", "empty", "numbers", "ordered"],
+    "java": ["secret", "Optional.empty", "empty", "numbers", "ordered"],
+    "spring": ["secret", "null", "Optional.empty", "empty", "numbers", "ordered"],
+}
+"""The loaders in each driver's `samples`. An adapter without an entry has those of its language."""
+DELETES = {"key": {"key": "1"}, "clear": {}}
+CAN_OPT_OUT = ["python", *ADAPTERS]
+"""Those with a setting for deletes that return unconfirmed."""
+HANG_UPS_MS = [1.2**step / 10 for step in range(36)] + [300]
+"""They grow from 0.1 ms, so that callers hang up in each phase of a miss."""
 
 
 @pytest.fixture
@@ -86,10 +82,16 @@ def subject(request, connect):
 
 
 @pytest.fixture
-def present(installed):
+def everyone(installed):
     """The subjects that this machine can run."""
     languages = commands(installed, LANGUAGES)
-    return [name for name in SUBJECTS if ADAPTERS.get(name, name) in languages]
+    return [name for name in ALL_SUBJECTS if ADAPTERS.get(name, name) in languages]
+
+
+@pytest.fixture
+def present(everyone):
+    """Those of them that share keys and values."""
+    return [name for name in everyone if name in SUBJECTS]
 
 
 def profile(rng, extras=(None, "text")):
@@ -147,10 +149,58 @@ def test_values_that_are_not_cached_cause_one_warning_with_a_remedy(name, instal
         subject, row = Subject(name, driver, key), profile(random.Random(3), ["unserializable"])
         assert [subject.is_hit(each, "profile", row) for each in "112"] == [False] * 3
     warnings = {line for line in capfd.readouterr().err.splitlines() if "not cached" in line}
-    assert len([line for line in warnings if "Warning:" not in line]) == 1, (
+    # Python also warns through its module `warnings`, which adds a line of source.
+    assert len([line for line in warnings if "Warning:" not in line and not line.startswith(" ")]) == 1, (
         warnings
-    )  # Python warns in two ways
+    )
     assert any(remedy in str(warnings) for remedy in ("serializer", "Marshal", "codec", "Codec")), warnings
+
+
+@pytest.mark.parametrize("name", ALL_SUBJECTS)
+def test_a_miss_and_a_hit_keep_secrets_kinds_of_nothing_numbers_and_order(name, connect):
+    subject, samples = connect(name), SAMPLES.get(name) or SAMPLES[ADAPTERS[name]]
+    changed = [sample for sample in samples for _ in range(2) if not subject.call(sample)["is_equal"]]
+    assert changed == []
+
+
+def test_absence_is_cached_and_shared(connect, present, database):
+    clients = {name: connect(name).before(database, absent_ttl_ms=HOUR) for name in present}
+    for writer, client in clients.items():
+        assert [each("get_or_load", keys=[writer]) for each in (client, *clients.values())] == [[None]] * (
+            len(clients) + 1
+        )
+    assert database.reads == dict.fromkeys(present, 1)
+
+
+@pytest.mark.parametrize("name", ALL_SUBJECTS)
+def test_an_error_keeps_its_type_and_cause_and_is_not_cached(name, connect):
+    subject = connect(name)
+    assert [subject.call("error") for _ in range(2)] == [{"is_equal": True, "has_loaded": True}] * 2
+
+
+# ---- sets ----
+
+
+@pytest.mark.parametrize("name", [name for name in ALL_SUBJECTS if name == "python" or name in ADAPTERS])
+def test_an_instance_reads_what_another_has_set(name, connect, database):
+    """The packages' own caches have a `set` only with write-behind."""
+    options = {"store_puts": True} if name == "spring" else {}
+    writer, reader = (connect(name).before(database, **options) for _ in range(2))
+    writer("cache_set", key="1", version=7)
+    assert [each("get_or_load", keys=["1"]) for each in (reader, writer)] == [[7], [7]]
+    assert database.reads == {}
+
+
+@pytest.mark.parametrize("name", LANGUAGES)
+def test_a_set_under_write_behind_reaches_the_queue_or_is_refused(name, connect, database, stored, key):
+    stored.changes.create(job := f"contract-{name}", prefix=key, stores=True)
+    aware, unaware = connect(name).before(database, write_behind=True), connect(name).before(database)
+    aware("cache_set", key="aware", version=1)
+    assert unaware("get_or_load", keys=["aware"]) == [1]
+    refusal = unaware.send("cache_set", key="unaware", version=2).exception(60)
+    accepted = ["aware"] if refusal else ["aware", "unaware"]
+    assert confirm_all(stored, job) == {f"{key}{row}".encode() for row in accepted}
+    assert not refusal or "behind" in str(refusal).lower()
 
 
 # ---- keys ----
@@ -220,7 +270,104 @@ def test_a_loader_that_hangs_holds_up_others_only_for_a_time(connect, present, d
     assert [answer.result(60) for answer in holders + others] == [[1]] * 2 * len(present)
 
 
+def claim_endings(changes, last_key):
+    """Counts how claims end, until a watch has shown `last_key` and no claim is left."""
+    claimed, endings, is_complete = set(), Counter(), False
+    while claimed or not is_complete:
+        change = next(changes)
+        is_complete |= change.key == last_key
+        if change.kind.name == "PUT" and change.value == LOADING:
+            claimed.add(change.key)
+        elif change.kind.name != "TOUCHED" and change.key in claimed:
+            claimed.remove(change.key)
+            endings[change.kind.name] += 1
+    return endings
+
+
+@pytest.mark.parametrize("name", ALL_SUBJECTS)
+def test_a_caller_that_hangs_up_leaves_no_claim(name, connect, cluster):
+    """A claim that nobody gives up expires. The namespace has one shard, so its watch keeps the order."""
+    subject = connect(name, namespace="fleet")
+    subject.call("plain")  # It has connected.
+    with (
+        cluster.connect(cluster.token, namespace="fleet") as judge,
+        judge.watch(prefix=subject.stored_prefix, or_snapshot=True) as watch,
+    ):
+        changes = iter(watch)
+        next(change for change in changes if change.kind.name == "CAUGHT_UP")
+        for after_ms in HANG_UPS_MS:
+            subject.hang_up(f"{after_ms}", after_ms)
+        judge.put(last_key := subject.stored_key("last").encode(), "")
+        assert set(claim_endings(changes, last_key)) <= {"DELETED"}
+
+
 # ---- invalidations ----
+
+
+@pytest.mark.parametrize("path", [*ALL_SUBJECTS, *(f"plain {name}" for name in SUBJECTS if name in ADAPTERS)])
+def test_an_invalidation_wins_over_a_running_load(path, connect, database):
+    """The plain paths are Keyv's `get` followed by `set`, and Spring's `@Cacheable` without `sync`."""
+    options = {"is_plain": True} if path.startswith("plain") else {}
+    reader, writer = (connect(path.split()[-1]).before(database, **options) for _ in range(2))
+    database.rows = {"alone": 1, "joined": 1}
+    with database.held():
+        earlier = reader.send("get_or_load", keys=["alone", "joined"])
+        database.await_reads(2)
+        database.rows = {"alone": 2, "joined": 2}
+        writer("invalidate", key="alone")
+        writer("invalidate", key="joined")
+        later = reader.send("get_or_load", keys=["joined"] * 20)
+        for _ in range(5):  # The later callers reach the running load meanwhile.
+            reader("put", key="other", value="")
+    assert (earlier.result(60), later.result(60)) == ([1, 1], [2] * 20)
+    assert writer("get_or_load", keys=["alone", "joined"]) == [2, 2]
+
+
+def test_a_delete_that_may_be_lost_fails_unless_the_user_has_chosen(
+    connect, everyone, cluster, database, stored, key
+):
+    """Each cell has a client of its own, so that its delete is the first call to meet the outage."""
+    subjects, expected, database.rows["1"] = {}, {}, 1
+    for cell in itertools.product(everyone, DELETES, ("default", "unconfirmed")):
+        name, _, choice = cell
+        if choice == "default" or name in CAN_OPT_OUT:
+            subjects[cell] = subject = connect(name, f"{key}{len(subjects)}/", **IMPATIENT)
+            subject.before(database, **({} if choice == "default" else {"confirm_invalidations": False}))
+            subject.warm("1", stored)
+            expected[cell] = "PENDING" if choice == "default" else None
+    database.rows["1"] = 2
+
+    with frozen(cluster):
+        deletes = {
+            cell: each.client.send("invalidate", **DELETES[cell[1]]) for cell, each in subjects.items()
+        }
+        reads = {cell: each.client.send("get_or_load", keys=["1"]) for cell, each in subjects.items()}
+        assert {cell: read.result(60) for cell, read in reads.items()} == {cell: [2] for cell in subjects}
+        errors = {cell: delete.exception(60) for cell, delete in deletes.items()}
+
+    assert {cell: error and (error.reason or error) for cell, error in errors.items()} == expected
+    for cell, subject in subjects.items():
+        eventually(partial(subject.lacks, "1", stored), f"the retry of {cell}")
+
+
+def test_a_delete_waits_for_an_election(everyone, start, database, tmp_path):
+    database.rows["1"] = 1
+    with ExitStack() as stack:
+        cluster = stack.enter_context(running(tmp_path, nodes=3))
+        judge = stack.enter_context(holdfast.connect_blocking(cluster.endpoints, timeout_s=30))
+        drivers = {name: start(ADAPTERS.get(name, name), cluster.endpoints) for name in everyone}
+        subjects = [
+            Subject(name, drivers[name], f"{name}/", namespace="default", **IMPATIENT) for name in everyone
+        ]
+        for subject in subjects:
+            stack.callback(subject.before(database), "close")
+            subject.warm("1", judge)
+
+        cluster.leader().signal(signal.SIGSTOP)  # The death of its process would be noticed sooner.
+        deletes = {subject.name: subject.client.send("invalidate", key="1") for subject in subjects}
+
+        assert {name: delete.exception(60) for name, delete in deletes.items()} == dict.fromkeys(everyone)
+        assert all(subject.lacks("1", judge) for subject in subjects)
 
 
 @pytest.mark.parametrize("is_connected", [False, True], ids=["first call", "before close"])
@@ -243,3 +390,51 @@ def test_a_short_program_loses_no_invalidation(name, is_connected, installed, cl
                 wait([last := client.send("close")], 0.2)
         last.result(60)
     assert not stored.get(f"{key}1").found
+
+
+# ---- logs ----
+
+
+@pytest.fixture
+def witnesses(everyone, installed, cluster, database, tmp_path, key):
+    database.rows = {leaks.KEY: leaks.MARK, leaks.BROKEN_KEY: BROKEN}
+    with ExitStack() as stack:
+
+        def witness(name):
+            log, command = tmp_path / f"{name}.log", installed(ADAPTERS.get(name, name)).driver
+            file = stack.enter_context(log.open("wb"))
+            driver = stack.enter_context(Driver(command, cluster.endpoints, file, **cluster.tenant))
+            return leaks.Witness(name, driver, log, database, f"{key}{name}/")
+
+        yield [witness(name) for name in everyone]
+
+
+@pytest.fixture
+def refusing(cluster):
+    """Namespaces in which the tenant may do nothing, may only read, and finds no space."""
+    cluster.run("namespace create archive --replicas 1")
+    cluster.run("namespace create full --replicas 1 --noevict --max-keys 1")
+    cluster.run("role grant tenant read -n archive")
+    cluster.run("role grant tenant read write -n full")
+    cluster.settle()
+    with cluster.connect(cluster.token, namespace="full") as filler, pytest.raises(holdfast.OutOfSpaceError):
+        eventually(lambda: not filler.put(uuid.uuid4().hex, ""), "the quota is reached")
+    return ["default", "archive", "full"]
+
+
+def test_warnings_need_no_setup_and_no_log_or_error_has_a_key_or_value(witnesses, refusing, cluster, stored):
+    with ThreadPoolExecutor(len(witnesses)) as pool:
+        unnamed = dict(
+            zip(witnesses, pool.map(lambda each: each.fail_values(stored), witnesses), strict=True)
+        )
+    refused = [(each, each.client(namespace=name)) for each in witnesses for name in ("shop", *refusing)]
+    for call in leaks.CALLS:
+        wait([witness.send(client, *call) for witness, client in refused], 60)
+    cut_off = [(each, each.client(**IMPATIENT), call) for each in witnesses for call in leaks.CALLS]
+    wait([witness.send(client, *leaks.CALLS[0]) for witness, client, _ in cut_off], 60)
+    with frozen(cluster):
+        wait([witness.send(client, *call) for witness, client, call in cut_off], 60)
+    wait([answer for witness in witnesses for answer in witness.close()], 60)
+
+    verdicts = {each.name: {"leaks": each.leaks(), "unnamed": unnamed[each]} for each in witnesses}
+    assert verdicts == {name: {"leaks": [], "unnamed": []} for name in verdicts}

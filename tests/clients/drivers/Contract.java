@@ -3,8 +3,6 @@ import com.google.gson.JsonObject;
 import holdfast.client.Holdfast;
 import holdfast.client.JsonCodec;
 import holdfast.client.LoadingCache;
-import holdfast.spring.HoldfastCacheManager;
-import holdfast.spring.HoldfastProperties;
 import java.io.Serializable;
 import java.time.Duration;
 import java.time.Instant;
@@ -70,12 +68,6 @@ final class Contract {
 
     private Contract() {}
 
-    static Cache springCache(Holdfast<?, ?> client, String prefix, Duration ttl, Class<?> type) {
-        var caches = Map.of("rows", new HoldfastProperties.Cache(prefix, ttl, null, null, null, null));
-        var properties = new HoldfastProperties(null, null, null, null, null, null, null, null, caches);
-        return new HoldfastCacheManager(client, properties, JsonCodec::ofType).getCache("rows", type);
-    }
-
     @SuppressWarnings("unchecked")
     static Map<String, Boolean> cachedCall(Holdfast<?, ?> client, Driver request) {
         var type = TYPES.get(request.text("type"));
@@ -83,7 +75,7 @@ final class Contract {
         var cache = CACHES.computeIfAbsent(
                 request.text("client") + prefix + type,
                 id -> request.flag("adapter")
-                        ? springCache(client, prefix, Duration.ofHours(1), type)
+                        ? SpringCaches.manager(client, request).getCache(SpringCaches.NAME, type)
                         : client.cache(prefix, Duration.ofHours(1)).build(JsonCodec.of(type)));
         var row = request.fields().getAsJsonObject("row");
         var hasLoaded = new AtomicBoolean();

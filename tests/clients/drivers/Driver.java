@@ -4,6 +4,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import com.google.gson.*;
 import com.google.protobuf.ByteString;
 import holdfast.client.*;
+import holdfast.spring.UnconfirmedWriteException;
 import holdfast.v1.CacheGrpc;
 import holdfast.v1.CacheOuterClass.*;
 import holdfast.v1.PlacementGrpc;
@@ -18,11 +19,14 @@ import java.time.Duration;
 import java.util.*;
 import java.util.concurrent.*;
 import java.util.concurrent.locks.LockSupport;
+import java.util.logging.Level;
+import java.util.logging.Logger;
 
 /** The driver of client/java: see ../README.md. An instance is one request, or one part of a transaction. */
 public record Driver(JsonObject fields) {
     static final Gson JSON = new GsonBuilder().serializeNulls().create();
     static final PrintStream OUT = new PrintStream(System.out, true, UTF_8);
+    static final Logger LOGGER = Logger.getLogger("holdfast");
     static final Codec<String> LATIN =
             new Codec<>(text -> ByteString.copyFrom(text, ISO_8859_1), bytes -> bytes.toString(ISO_8859_1));
     static final Map<String, Holdfast<String, String>> CLIENTS = new ConcurrentHashMap<>();
@@ -40,7 +44,11 @@ public record Driver(JsonObject fields) {
             var stub = STUBS.get(text("client"));
             print("ok", stub != null ? bare(stub) : call(CLIENTS.get(text("client"))));
         } catch (RuntimeException error) {
-            print("error", described(error));
+            var trace = new StringWriter();
+            error.printStackTrace(new PrintWriter(trace));
+            var answer = new HashMap<>(described(error));
+            answer.put("trace", trace.toString());
+            print("error", answer);
         }
     }
 
@@ -56,6 +64,7 @@ public record Driver(JsonObject fields) {
             case "remove" -> client.remove(key);
             case "get_or_load" -> CACHES.get(text("client")).getAll(texts("keys"));
             case "cached_call" -> Contract.cachedCall(client, this);
+            case "sample_call" -> Samples.sampleCall(client, this);
             case "device_sync" -> new Fleet(client.devices(), this).sync();
             case "device_list" -> new Fleet(client.devices(), this).list();
             case "device_count" -> new Fleet(client.devices(), this).count();
@@ -156,8 +165,13 @@ public record Driver(JsonObject fields) {
             }
             case "cache" -> CACHES.put(text("client"), RowCache.of(client, this));
             case "invalidate" -> CACHES.get(text("client")).invalidate(key);
-            case "cache_set" -> CACHES.get(text("client")).rows().set(key, new RowCache.Row(number("version")));
-            case "cache_remove" -> CACHES.get(text("client")).rows().remove(key);
+            case "cache_set" -> CACHES.get(text("client")).set(key, new RowCache.Row(number("version")));
+            case "cache_remove" -> ((RowCache.Loading) CACHES.get(text("client"))).rows().remove(key);
+            case "abandoned_call" -> Samples.abandonedCall(client, this);
+            case "log_everything" -> {
+                LOGGER.setLevel(Level.ALL);
+                Logger.getLogger("").getHandlers()[0].setLevel(Level.ALL);
+            }
             case "close" -> client.close();
             case "touch" -> client.touch(key, ttl());
             case "put_many" -> client.putMany(JSON.fromJson(fields.get("items"), Map.class), ttl());
@@ -423,7 +437,8 @@ public record Driver(JsonObject fields) {
 
     static Map<String, String> described(Throwable error) {
         if (error instanceof CompletionException) return described(error.getCause());
-        if (error instanceof RowCache.Pending) return Map.of("reason", "PENDING", "outcome", "UNKNOWN", "message", "");
+        if (error instanceof RowCache.Pending || error instanceof UnconfirmedWriteException)
+            return Map.of("reason", "PENDING", "outcome", "UNKNOWN", "message", "");
         var reason = error instanceof IllegalArgumentException ? "INVALID" : "";
         var outcome = error instanceof IllegalArgumentException ? "REFUSED" : "";
         if (error instanceof HoldfastException known) {

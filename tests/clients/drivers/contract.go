@@ -66,16 +66,22 @@ var cachedCalls = map[string]func(context.Context, *holdfast.Client, request) (a
 	"profile": cachedCall(parseProfile),
 }
 
+// cacheOf returns the same cache for all requests with one client and prefix.
+func cacheOf[V any](caches *sync.Map, c *holdfast.Client, r request) (*holdfast.Cache[V], error) {
+	created, err := holdfast.NewCache[V](c, holdfast.CacheConfig{Prefix: string(r.Prefix), TTL: time.Hour})
+	cache, _ := caches.LoadOrStore(r.Client+string(r.Prefix), created)
+	return cache.(*holdfast.Cache[V]), err
+}
+
 func cachedCall[V any](uncached func([]byte) V) func(context.Context, *holdfast.Client, request) (any, error) {
 	var caches sync.Map
 	return func(ctx context.Context, c *holdfast.Client, r request) (any, error) {
-		created, err := holdfast.NewCache[V](c, holdfast.CacheConfig{Prefix: string(r.Prefix), TTL: time.Hour})
+		cache, err := cacheOf[V](&caches, c, r)
 		if err != nil {
 			return nil, err
 		}
-		cache, _ := caches.LoadOrStore(r.Client+string(r.Prefix), created)
 		hasLoaded := false
-		value, err := cache.(*holdfast.Cache[V]).GetOrLoad(ctx, r.Name, func(context.Context) (V, error) {
+		value, err := cache.GetOrLoad(ctx, r.Name, func(context.Context) (V, error) {
 			hasLoaded = true
 			return uncached(r.Row), nil
 		})

@@ -28,12 +28,20 @@ const TYPES = {
   profile: [toProfile, ({ id, born }) => typeof id === "bigint" && born instanceof Date],
 };
 
-/** The store under a real Keyv, with the methods of a cache. */
-export function keyvCache(client, options) {
+/** The store under a real Keyv, with the methods of a cache. `isPlain` reads as the `wrap` of cache-manager does. */
+export function keyvCache(client, { isPlain, ...options }) {
   const store = new KeyvHoldfast(client, options);
-  const keyv = new Keyv({ store });
+  const keyv = new Keyv({ store, throwOnErrors: true });
+  const getThenSet = async (key, loader) => {
+    const found = await keyv.get(key);
+    if (found !== undefined) return found;
+    const loaded = await loader();
+    await keyv.set(key, loaded);
+    return loaded;
+  };
   return {
-    getOrLoad: (key, loader) => store.wrap(key, loader),
+    getOrLoad: isPlain ? getThenSet : (key, loader) => store.wrap(key, loader),
+    set: async (key, value) => void (await keyv.set(key, value)),
     invalidate: async (key) => void (await keyv.delete(key)),
     invalidateAll: () => keyv.clear(),
   };
@@ -41,12 +49,19 @@ export function keyvCache(client, options) {
 
 const caches = new Map();
 
-export async function cachedCall(client, { prefix, name, type, row, adapter }, context) {
-  const [uncached, isValid] = TYPES[type];
-  const [id, options] = [`${context.client} ${prefix} ${type}`, { prefix: `${prefix}`, ttlMs: 3_600_000, isValid }];
+/** Returns the same cache for all requests with one client, prefix and type. */
+export function cacheOf(client, { prefix, type, adapter }, context) {
+  const id = `${context.client} ${prefix} ${type}`;
+  const options = { prefix: `${prefix}`, ttlMs: 3_600_000, isValid: TYPES[type]?.[1] };
   if (!caches.has(id)) caches.set(id, adapter ? keyvCache(client, options) : client.cache(options));
+  return caches.get(id);
+}
+
+export async function cachedCall(client, request, context) {
+  const { name, type, row } = request;
+  const [uncached] = TYPES[type];
   let hasLoaded = false;
-  const value = await caches.get(id).getOrLoad(name, () => {
+  const value = await cacheOf(client, request, context).getOrLoad(name, () => {
     hasLoaded = true;
     return uncached(structuredClone(row));
   });

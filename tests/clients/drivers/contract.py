@@ -61,8 +61,16 @@ def uncached(kind, row):
     return Profile(**row | converted | {"extra": extras.get(row["extra"], row["extra"])})
 
 
+def django_cache(client, **options):
+    from django_cache import DjangoCache
+
+    return DjangoCache(client, **options)
+
+
 @functools.cache
-def typed_cache(client, prefix, kind):
+def typed_cache(client, prefix, kind, adapter=False):
+    if adapter:
+        return django_cache(client, prefix=prefix, ttl=3600, **PATIENT)
     return Cached(client, prefix=prefix, ttl=3600, serializer=kind, **PATIENT)
 
 
@@ -77,7 +85,7 @@ async def cached_call(client, prefix, name, type, row):  # noqa: A002 - a field 
     return {"is_equal": value == uncached(kind, row), "has_loaded": bool(loads)}
 
 
-def row_cache(client, prefix, ttl, url, cache_timeout):
+def row_cache(client, url, adapter=False, **options):
     def load(key):
         try:
             with urllib.request.urlopen(url + key.decode()) as response:
@@ -87,4 +95,6 @@ def row_cache(client, prefix, ttl, url, cache_timeout):
                 raise
             return None
 
-    return Cached(client, prefix=prefix, ttl=ttl, load=load, cache_timeout=cache_timeout)
+    if "absent_ttl_ms" in options:
+        options["negative_ttl"] = options.pop("absent_ttl_ms") / 1000
+    return (django_cache if adapter else Cached)(client, load=load, **options)

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"slices"
 	"strconv"
@@ -62,18 +63,18 @@ type request struct {
 	Key, Value, Prefix                                                             latin
 	Keys                                                                           keys
 	Items                                                                          map[latin]latin
-	Device, Desired, Since, Name, Type                                             string
+	Device, Desired, Since, Name, Type, Sample, Text                               string
 	Row                                                                            json.RawMessage
 	Labels                                                                         map[string]string
 	Where, Paths                                                                   []string
 	Rate, Seconds                                                                  float64
 	If_version                                                                     *holdfast.IfVersion
 	Token                                                                          []byte
-	Timeout_ms, Bound_ms, After_ms                                                 time.Duration
+	Timeout_ms, Bound_ms                                                           time.Duration
 	TTL_ms                                                                         *float64
 	If_absent, If_present                                                          bool
 	Cached, Write_behind, Forever                                                  bool
-	Outage_timeout_ms, Absent_ttl_ms, Max_staleness_ms                             float64
+	Outage_timeout_ms, Absent_ttl_ms, Max_staleness_ms, After_ms                   float64
 	Max_bypass_loads, Version                                                      int
 	URL                                                                            string
 	Point                                                                          []byte
@@ -176,7 +177,7 @@ func perform(ctx context.Context, r request) (_ any, err error) {
 		if r.After_ms == 0 {
 			cancel()
 		}
-		time.AfterFunc(r.After_ms*time.Millisecond, cancel)
+		time.AfterFunc(milliseconds(r.After_ms), cancel)
 		return number(c.Put(ctx, key, value))
 	case "compare_and_set":
 		return number(c.CompareAndSet(ctx, key, r.Revision, value, options[holdfast.TTL](r)...))
@@ -190,6 +191,12 @@ func perform(ctx context.Context, r request) (_ any, err error) {
 		return performOnCache(ctx, c, r)
 	case "cached_call":
 		return cachedCalls[r.Type](ctx, c, r)
+	case "sample_call":
+		return samples[r.Sample](ctx, c, r)
+	case "abandoned_call":
+		err = abandonedCall(ctx, c, r)
+	case "log_everything":
+		slog.SetLogLoggerLevel(slog.LevelDebug)
 	case "device_sync", "device_list", "device_count", "fleet_watch":
 		return performOnFleet(ctx, c, r)
 	case "txn":
@@ -434,9 +441,9 @@ func main() {
 		go func() {
 			result, err := perform(context.Background(), r)
 			if errors.Is(err, holdfast.ErrInvalidationPending) {
-				say(object{"id": r.ID, "error": object{"reason": "PENDING"}})
+				say(object{"id": r.ID, "error": object{"reason": "PENDING", "trace": err.Error()}})
 			} else if why, ok := errors.AsType[*holdfast.Error](err); ok {
-				say(object{"id": r.ID, "error": object{"reason": short(why.Reason), "outcome": short(why.Outcome), "message": why.Message}})
+				say(object{"id": r.ID, "error": object{"reason": short(why.Reason), "outcome": short(why.Outcome), "message": why.Message, "trace": err.Error()}})
 			} else if err != nil {
 				say(object{"id": r.ID, "error": object{"message": err.Error()}})
 			} else {

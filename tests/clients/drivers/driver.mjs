@@ -1,16 +1,19 @@
 // The driver of client/node: see ../README.md.
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
+import { inspect } from "node:util";
 import grpc from "@grpc/grpc-js";
 import loader from "@grpc/proto-loader";
 import { connect, Holdfast, InvalidationPendingError, protoDirectory } from "holdfast-client";
 import { cachedCall, keyvCache } from "./contract.mjs";
+import { abandonedCall, sampleCall } from "./samples.mjs";
 
 const format = { includeDirs: [protoDirectory], longs: String, enums: String, defaults: true };
 const stubs = (file) => grpc.loadPackageDefinition(loader.loadSync(`holdfast/v1/${file}.proto`, format)).holdfast.v1;
 const insecure = grpc.credentials.createInsecure();
 const clients = new Map();
 const caches = new WeakMap();
+let logger;
 const bytes = (text) => Buffer.from(text, "latin1");
 const text = (value) => value?.toString("latin1") ?? null;
 const print = (line) =>
@@ -87,7 +90,7 @@ async function perform(client, op, request, context) {
     return { ok: (await operations[op](client, fields(request), context)) ?? null };
   } catch (error) {
     const reason = error instanceof InvalidationPendingError ? "PENDING" : error.reason;
-    return { error: { reason, outcome: error.outcome, message: error.message } };
+    return { error: { reason, outcome: error.outcome, message: error.message, trace: inspect(error) } };
   }
 }
 
@@ -100,7 +103,12 @@ async function loadRow(url) {
 }
 
 const operations = {
-  connect: (_, { near, ...options }, { client }) => void clients.set(client, connect({ ...options, nearCache: near })),
+  connect(_, { near, ...options }, { client }) {
+    clients.set(client, connect({ ...options, nearCache: near, logger }));
+  },
+  log_everything() {
+    logger = new console.Console(process.stderr);
+  },
   close: (client) => client.shutdown(),
   async get(client, { key, ...options }) {
     const item = await client.get(key, options);
@@ -121,6 +129,8 @@ const operations = {
     caches.set(client, { url, cache: adapter ? keyvCache(client, options) : client.cache(options) });
   },
   cached_call: cachedCall,
+  sample_call: sampleCall,
+  abandoned_call: abandonedCall,
   async get_or_load(client, { keys }) {
     const { url, cache } = caches.get(client);
     const rows = await Promise.all(keys.map((key) => cache.getOrLoad(key, () => loadRow(url + key))));

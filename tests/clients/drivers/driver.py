@@ -3,16 +3,29 @@
 import asyncio
 import base64
 import json
+import logging
 import sys
+import traceback
 from collections import Counter
 
 import contract
 import grpc
 import holdfast
+import samples
 from holdfast import Compare, Step
+from holdfast.patterns import InvalidationError
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub
 
+CACHE_OPS = {
+    "cache",
+    "cached_call",
+    "sample_call",
+    "abandoned_call",
+    "get_or_load",
+    "cache_set",
+    "invalidate",
+}
 clients, caches, outage_timeouts = {}, {}, {}
 
 
@@ -104,6 +117,10 @@ async def perform_on_cache(name, op, given):
             caches[name] = contract.row_cache(clients[name], **given, cache_timeout=outage_timeouts[name])
         case "cached_call":
             return await contract.cached_call(clients[name], **given)
+        case "sample_call" | "abandoned_call":
+            return await getattr(samples, op)(clients[name], **given)
+        case "cache_set":
+            await caches[name].set(given["key"], {"version": given["version"]})
         case "get_or_load":
             return [
                 row and row["version"] for row in await asyncio.gather(*map(caches[name].get, given["keys"]))
@@ -145,7 +162,10 @@ async def perform(number, name, op, given):
                 )
         case "burst":
             return await burst(client, **given)
-        case "cache" | "cached_call" | "get_or_load" | "invalidate":
+        case "log_everything":
+            logging.basicConfig()
+            logging.getLogger("holdfast").setLevel(logging.DEBUG)
+        case _ if op in CACHE_OPS:
             return await perform_on_cache(name, op, given)
         case _ if op.startswith("device_"):
             return await perform_on_device(number, client.devices, op, given)
@@ -169,9 +189,12 @@ async def answer(request):
         say(id=number, ok=await perform(number, name, op, decoded(request)))
     except holdfast.HoldfastError as failure:
         why = next((row for row in getattr(failure, "outcomes", ()) if isinstance(row, Exception)), failure)
-        say(id=number, error={"reason": why.reason.name, "outcome": why.outcome.name, "message": str(why)})
+        error = {"reason": why.reason.name, "outcome": why.outcome.name, "message": str(why)}
+        say(id=number, error=error | {"trace": traceback.format_exc()})
+    except InvalidationError:
+        say(id=number, error={"reason": "PENDING", "trace": traceback.format_exc()})
     except Exception as failure:  # noqa: BLE001 - the table reports it
-        say(id=number, error={"message": repr(failure)})
+        say(id=number, error={"message": repr(failure), "trace": traceback.format_exc()})
 
 
 async def main():
