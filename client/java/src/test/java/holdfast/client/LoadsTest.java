@@ -91,15 +91,18 @@ class LoadsTest {
 
     @Test
     void theInterruptOfALoaderIsNotShared() throws Exception {
-        client.get("connected");
-        var cache = builder.build(Codec.UTF8);
+        node.fate = arrival -> FakeNode.Fate.REFUSE_WITHOUT_QUORUM;
+        var cache = builder.maxBypassLoads(1).build(Codec.UTF8);
         var followers = new CopyOnWriteArrayList<FutureTask<Optional<String>>>();
-        assertThrows(
-                IllegalStateException.class,
-                () -> cache.getOrLoad("a", () -> {
-                    followers.add(waitingIn("follow", () -> cache.getOrLoad("a", () -> Optional.of("own"))));
-                    throw new IllegalStateException(new InterruptedException());
-                }));
+        Callable<Optional<String>> interrupted = () -> {
+            throw new IllegalStateException(new InterruptedException());
+        };
+        // A load is shared only with callers that began before it, so this one holds it back.
+        cache.getOrLoad("other", () -> {
+            waitingIn("takeSlot", () -> cache.getOrLoad("a", interrupted));
+            followers.add(waitingIn("follow", () -> cache.getOrLoad("a", () -> Optional.of("own"))));
+            return Optional.empty();
+        });
         assertEquals(Optional.of("own"), followers.get(0).get());
     }
 
