@@ -62,9 +62,8 @@ Version = int | None
 
 # The session that `cached_db` is loading from the database. Requests may share a backend object.
 _missed: ContextVar[bytes | None] = ContextVar("holdfast_missed_session", default=None)
-THROTTLE: Final = (
-    "throttle_"  # the keys of Django REST framework's throttles, which count failed requests too
-)
+# How the keys of Django REST framework's throttles begin. They count failed requests too.
+THROTTLE: Final = "throttle_"
 _SPECIAL: Final = (SESSION, THROTTLE)
 _NOT_FOR_MEMCACHED: Final = re.compile(r"[\x00-\x20\x7f]")
 
@@ -388,7 +387,8 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         value, left_ms = current
         if value is MISSING:
             raise not_found(name, operations.store.prefix)
-        await operations.set(caller, {new_name: value}, left_ms and max(left_ms, TTL_MS_MIN))
+        ttl_ms = max(left_ms, TTL_MS_MIN) if left_ms else left_ms
+        await operations.set(caller, {new_name: value}, ttl_ms)
         await operations.delete(caller, [name])
         return old + delta
 

@@ -31,7 +31,7 @@ from holdfast.types import Reading
 
 def report(failure: Failure) -> None:
     """Raises the error of an unconfirmed delete, or leaves it to the commit of the caller's transaction."""
-    django_db.use_connections()
+    django_db.use_connections()  # with FOLLOW_TRANSACTIONS off, `transactions` does not know of Django
     transactions.report(failure)
 
 

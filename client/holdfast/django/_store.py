@@ -214,6 +214,7 @@ class Throttles(Store):
     """The store for the throttles of Django REST framework, which count with `get` and `set`.
 
     An outage must not restart their counts, so reads wait for an election and a failed `set` deletes nothing.
+    Only the key tells them from code that reads a row, changes it and sets it, whose old value must go.
     """
 
     reads_wait = True

@@ -42,7 +42,7 @@ class StoreError(PatternError):
 class InvalidationError(PatternError):
     """The cluster did not confirm an invalidation, so it may serve the old value. The client retries it.
 
-    Inside a database transaction, the commit raises it, after the rows are committed.
+    Inside a transaction of SQLAlchemy or Django, the commit raises it, after the rows are committed.
     """
 
 

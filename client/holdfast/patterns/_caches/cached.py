@@ -155,7 +155,7 @@ class Cached(Generic[K, V]):
         self._loader_of_one, self._loader_of_many = one or many or none, many or one or none
         self._filler = Filler(settings, self.counts)
         self._reader = Reader(settings, self.counts, self._filler)
-        self._writer = Writer(settings, self._filler, filter(None, (load, load_many, store)))
+        self._writer = Writer(settings, self._filler)
         transactions.observe()
 
     # ---- reading ----
@@ -427,8 +427,8 @@ class Cached(Generic[K, V]):
     async def invalidate(self, *keys: K) -> None:
         """Removes keys from the cache, and prevents loads in progress from storing them.
 
-        Inside a database transaction, the invalidation is repeated after the commit, and only the commit
-        raises InvalidationError.
+        Inside a transaction of SQLAlchemy or Django, the invalidation is repeated after the commit, and only
+        the commit raises InvalidationError.
 
         Raises:
             InvalidationError: The cluster did not confirm the invalidation. The client keeps retrying it.

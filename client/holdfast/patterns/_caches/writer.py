@@ -45,11 +45,10 @@ COMMIT_S: Final = 1.0  # a commit that was under way when its task was cancelled
 
 
 class Writer:
-    """The write path of one cache. Its `functions` may lead to the caller's database connection."""
+    """The write path of one cache."""
 
-    def __init__(self, settings: Settings, filler: Filler, functions: Iterable[object]) -> None:
+    def __init__(self, settings: Settings, filler: Filler) -> None:
         self._settings, self._filler = settings, filler
-        self._functions = tuple(functions)
 
     async def invalidate(self, caller: Caller, scope: Scope, arguments: Iterable[object] = ()) -> None:
         """Deletes keys now, and again when the caller's transaction commits. Raises InvalidationError."""
@@ -60,7 +59,7 @@ class Writer:
             await caller.call(partial(self._begin, caller, scope, must_confirm))
         except InvalidationError as error:
             failure = Failure(error, partial(caller.cluster.invalidations.is_pending, scope))
-            transactions.report(failure, (*arguments, *self._functions))
+            transactions.report(failure, arguments)
 
     def _begin(self, caller: Caller, scope: Scope, must_confirm: bool) -> asyncio.Future[int]:
         wait_policy = WaitPolicy.INSIST if must_confirm else WaitPolicy.NONE

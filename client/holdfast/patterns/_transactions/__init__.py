@@ -20,7 +20,6 @@ from holdfast._process import fork_guard
 from holdfast._shared.system import elapsed_ms
 from holdfast.patterns._errors import logged_error
 from holdfast.patterns._transactions import records, search, unconfirmed
-from holdfast.patterns._transactions.drivers import DriverConnection
 from holdfast.patterns._transactions.failures import Failure
 from holdfast.patterns._transactions.records import Invalidation, Reader, Record, View, leave, log
 
@@ -139,24 +138,28 @@ def repeat_at_commit(
     `covers` tells `invalidated` which keys are affected.
     """
     if _installed:
-        reachable = [each for each in _search(arguments)[0] if isinstance(each, Record)]
-        records.remember(Invalidation(covers, invalidate, elapsed_ms()), reachable)
+        _use_reachable(arguments)
+        records.remember(Invalidation(covers, invalidate, elapsed_ms()))
 
 
 def report(failure: Failure, arguments: Iterable[object] = ()) -> None:
     """Raises the error of an unconfirmed invalidation, unless that would roll back the caller's transaction.
 
-    The commit raises it then. A plain driver's commit has no hook, so there it is only logged.
+    The commit raises it then. A plain driver's commit has no hook, so its transaction postpones nothing.
     """
-    readers = _search(arguments)[0]
+    _use_reachable(arguments)
+    if not unconfirmed.postpone(failure):
+        raise failure.error
+
+
+def _use_reachable(arguments: Iterable[object]) -> None:
+    """Attaches the transactions that no hook has seen the caller use, such as those older than the hooks."""
+    if django := _installed.get("django.db"):
+        django.use_connections()
+    readers, _ = _search(arguments)
     for reader in readers:
         if isinstance(reader, Record):
             records.use(reader)
-    if unconfirmed.postpone(failure):
-        return
-    if not any(isinstance(each, DriverConnection) and each.is_at_stake for each in readers):
-        raise failure.error
-    log.warning("%s. To get this as an error, invalidate after the commit", failure.error)
 
 
 def invalidated(key: bytes, arguments: Iterable[object] = ()) -> bool:

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import traceback
 import weakref
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
@@ -21,8 +22,11 @@ from django.db.backends.utils import CursorWrapper
 from django.utils.connection import ConnectionProxy
 
 from holdfast.patterns._transactions import search, unconfirmed
+from holdfast.patterns._transactions.failures import Failure
 from holdfast.patterns._transactions.records import Transaction, use
 from holdfast.patterns._transactions.statements import Kind, chooses_tenant, kind_of, savepoint_of
+
+_CALLBACKS: Final = "current_run_on_commit"  # Django's variable for the callbacks that have yet to run
 
 _open: weakref.WeakKeyDictionary[Any, Transaction] = weakref.WeakKeyDictionary()
 _with_tenant: weakref.WeakSet[Any] = weakref.WeakSet()
@@ -36,6 +40,7 @@ def follow_commits() -> None:
     _wrap(BaseDatabaseWrapper, "rollback", _rollback)
     _wrap(BaseDatabaseWrapper, "close", _close)
     _wrap(BaseDatabaseWrapper, "set_autocommit", _set_autocommit)
+    unconfirmed.unhooked_commits.append(_raise_after_callbacks)
 
 
 def install() -> None:
@@ -50,15 +55,14 @@ def install() -> None:
 
 def use_connections() -> None:
     """Attaches this thread's transactions to the caller, including any that began before `install`."""
-    for db in connections.all(initialized_only=True):
+    for db in _own_connections():
         for transaction in _readers(db):
             use(transaction)
 
 
 def has_tenant() -> bool:
     """Returns whether a connection of this thread has selected a tenant, as django-tenants does."""
-    own = connections.all(initialized_only=True) if settings.configured else ()
-    return any(db in _with_tenant or hasattr(db, "schema_name") for db in own)
+    return any(db in _with_tenant or hasattr(db, "schema_name") for db in _own_connections())
 
 
 def tenant_schemas() -> str:
@@ -75,6 +79,10 @@ async def tenant_schemas_of_request() -> str:
 def end_thread() -> None:
     if settings.configured:
         connections.close_all()
+
+
+def _own_connections() -> list[Any]:
+    return connections.all(initialized_only=True) if settings.configured else []
 
 
 def _wrap(owner: type, name: str, around: Callable[..., Any]) -> None:
@@ -192,3 +200,20 @@ def _set_autocommit(method: Callable[..., None], db: Any, *args: Any, **kwargs: 
                 _end(db, may_be_committed=True)  # SQLite and MySQL commit here
     if not db.autocommit:
         _begin(db)
+
+
+def _raise_after_callbacks(failure: Failure) -> bool:
+    """Adds a last `on_commit` callback that raises the error. Returns False if no callbacks are running.
+
+    Django creates a cache at its first use. If that is in a callback, `_set_autocommit` came too late for
+    this commit, and only the stack leads to the callbacks that remain.
+    """
+
+    def raise_error() -> None:
+        raise failure.error
+
+    for frame, _ in traceback.walk_stack(None):
+        if frame.f_code.co_name == "run_and_clear_commit_hooks" and _CALLBACKS in frame.f_locals:
+            frame.f_locals[_CALLBACKS].append((set(), raise_error, False))  # no savepoints, not robust
+            return True
+    return False

@@ -47,15 +47,10 @@ class DriverConnection:
             return None
 
     @property
-    def is_at_stake(self) -> bool:
-        """Whether the connection was found in a transaction that may have written."""
+    def has_written(self) -> bool:
         if self._may_ask:  # views come here before the load; other searches must not cause a query
             self._may_ask, self._had_written = False, not _only_reads(self.connection)
-        return self._had_written
-
-    @property
-    def has_written(self) -> bool:
-        if self.is_at_stake:
+        if self._had_written:
             driver = type(self.connection).__module__.partition(".")[0]
             warn_once(
                 f"A value was not cached, because a connection of {driver} was in a "

@@ -289,13 +289,8 @@ def viewing(readers: Iterable[Reader]) -> Iterator[View]:
             _views.reset(token)
 
 
-def remember(invalidation: Invalidation, records: Iterable[Record]) -> None:
-    """Queues an invalidation to be repeated when the caller's open transactions commit.
-
-    The transactions in `records` count as the caller's too.
-    """
-    for record in records:
-        use(record)
+def remember(invalidation: Invalidation) -> None:
+    """Queues an invalidation to be repeated when the caller's open transactions commit."""
     for record in used.get():
         if record.is_open:
             record.add(invalidation)

@@ -2,30 +2,36 @@
 
 Inside a database transaction, the error would cause a rollback. During a commit, it would skip the other
 callbacks, or leave a session half closed. So the transaction keeps it, and passes it on when it ends. Every
-commit runs in a `raising` block, whose end raises it. After a rollback, it is only logged.
+commit runs in a `raising` block, whose end raises it. After a rollback, it is only logged, because handlers
+take the error to mean that the rows are committed.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
 
 from holdfast.patterns._transactions import records
 from holdfast.patterns._transactions.failures import Failure, Failures
 
 _block: ContextVar[Failures | None] = ContextVar("holdfast_unconfirmed", default=None)
+# Each postpones a failure to the end of a commit that began before the hooks, or returns False.
+unhooked_commits: list[Callable[[Failure], bool]] = []
 
 
 def postpone(failure: Failure) -> bool:
     """Leaves a failure to the enclosing block or the caller's transaction. Returns False if there is none."""
-    keeper = _block.get()
-    if keeper is None or not keeper.is_open:
-        keeper = next((each.failures for each in records.used.get() if each.is_at_stake), None)
-    if keeper is not None:
-        keeper.add(failure)
-    return keeper is not None
+    block = _block.get()
+    if block is not None and block.is_open:
+        block.add(failure)
+        return True
+    for record in records.used.get():
+        if record.is_at_stake:
+            record.failures.add(failure)
+            return True
+    return any(postpone_there(failure) for postpone_there in unhooked_commits)
 
 
 def pass_on(failures: Failures) -> None:

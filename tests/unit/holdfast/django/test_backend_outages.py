@@ -13,9 +13,12 @@ import warnings
 import pytest
 from asgiref.sync import async_to_sync
 from django.db import transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
 from holdfast import HoldfastError, Reason
 from holdfast.django import CounterUnavailableError
 from holdfast.patterns import BlockingCached, InvalidationError
+from holdfast.patterns import _transactions as transactions
+from holdfast.patterns._transactions import django_db
 
 from tests.unit.holdfast.django_database import READ, elsewhere
 from tests.unit.holdfast.patterns._transactions.conftest import committed, path  # noqa: F401
@@ -100,6 +103,39 @@ def test_a_delete_in_a_callback_skips_no_other_callback(site, delete, atomic):
     with pytest.raises(InvalidationError):
         view()
     assert done == ["mail"]
+
+
+@each_delete
+def test_a_callback_that_is_the_first_to_use_a_cache_skips_no_other(site, delete, atomic, monkeypatch):
+    """Its commit has begun without the hooks."""
+    monkeypatch.setattr(BaseDatabaseWrapper, "set_autocommit", BaseDatabaseWrapper.set_autocommit.__wrapped__)
+    done = []
+
+    def view():
+        with atomic():
+            for callback in (lambda: delete("k"), lambda: delete("other"), lambda: done.append("mail")):
+                transaction.on_commit(callback)
+
+    site.goes_down()
+    with pytest.raises(InvalidationError):
+        view()
+    assert done == ["mail"]
+
+
+@pytest.mark.parametrize("fails", ["at once", "at the commit"])
+@pytest.mark.parametrize("delete", [None, True, "Cached"], indirect=True)
+def test_a_transaction_that_began_before_the_first_cache_commits(site, delete, atomic, committed, fails):  # noqa: F811
+    def view():
+        with atomic():
+            django_db._open.clear()
+            transactions.leave()
+            site.backend.is_down = fails == "at once"
+            delete("k")
+            site.backend.is_down = True
+
+    with pytest.raises(InvalidationError):
+        view()
+    assert committed() == 20
 
 
 @each_delete

@@ -109,8 +109,8 @@ async def test_an_async_session_commits_and_stays_usable(site, path, committed, 
         await engine.dispose()
 
 
-def test_a_transaction_of_a_driver_gets_a_warning(site, path, committed, caplog):
-    """Its commit cannot raise."""
+def test_an_open_transaction_of_a_driver_does_not_hide_the_error(site, path, committed):
+    """Its commit cannot raise it. The transaction stays open, for the program to commit."""
 
     @cached(site.client, ttl=60, prefix="driver/", key=lambda db, number: number)
     def price(db, number):
@@ -121,8 +121,8 @@ def test_a_transaction_of_a_driver_gets_a_warning(site, path, committed, caplog)
         prices = BlockingCached(site.client, prefix="price/", ttl=60, load=lambda _: db.execute(READ.text))
         with db:
             db.execute(WRITE.text)
-            price.invalidate(db, 1)
-            prices.invalidate(1)
-        assert (committed(), caplog.text.count("invalidate after the commit")) == (20, 2)
-        with pytest.raises(InvalidationError):
-            price.invalidate(db, 1)
+            with pytest.raises(InvalidationError):
+                price.invalidate(db, 1)
+            with pytest.raises(InvalidationError):
+                prices.invalidate(1)
+    assert committed() == 20
