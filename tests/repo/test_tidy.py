@@ -55,6 +55,7 @@ NEVER_IMPORTED = {"pickle", "cPickle", "dill", "marshal", "shelve", "multiproces
 MAY_PICKLE = {
     "client/holdfast/django/_values.py",  # the format of Django's backends
     "client/holdfast/patterns/_values/serializers.py",
+    "tests/integration/django_instance.py",  # spawns, never forks, and sends its child any Python value
     "tests/unit/holdfast/patterns/_values/test_codec.py",
 }
 

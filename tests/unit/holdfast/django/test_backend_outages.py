@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
 import itertools
 import logging
-import pickle
 import traceback
 import warnings
 
@@ -243,7 +243,7 @@ def test_an_outage_is_told_from_a_missing_counter(site, cache):
         cache.incr("hits", 0.5)
 
     assert not isinstance(missing.value, HoldfastError)
-    assert isinstance(pickle.loads(pickle.dumps(down.value)), HoldfastError)
+    assert isinstance(copy.deepcopy(down.value), HoldfastError)  # it is rebuilt as in unpickling
 
 
 def test_a_throttle_keeps_its_history_through_an_outage(site, cache):

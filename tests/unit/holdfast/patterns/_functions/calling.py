@@ -9,11 +9,11 @@ It imports no helper of the tests, so any Python can run it.
 
 from __future__ import annotations
 
+import ast
 import builtins
 import dataclasses
 import enum
 import json
-import pickle
 import random
 import runpy
 import sys
@@ -116,10 +116,10 @@ def main() -> None:
     store, runs = Path(sys.argv[1]), [each.split(":") for each in sys.argv[2:]]
     with FakeBlockingClient() as client:
         vars(builtins).update(client=client, seen=seen)
-        for key, value in pickle.loads(store.read_bytes()) if store.exists() else ():
+        for key, value in ast.literal_eval(store.read_text()) if store.exists() else ():
             client.put(key, value, ttl=60)
         sys.stdout.write(json.dumps([run(folder, name, int(side)) for folder, name, side in runs]))
-        store.write_bytes(pickle.dumps([(item.key, item.value) for item in client.scan()]))
+        store.write_text(repr([(item.key, item.value) for item in client.scan()]))
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ import contextlib
 import sqlite3
 
 import pytest
+import sqlalchemy as sql
 from holdfast.patterns import _transactions as transactions
 
 from tests.unit.holdfast.django_database import connections, run  # noqa: F401 - fixtures
@@ -26,6 +27,12 @@ def path(tmp_path):
             "CREATE TABLE product (id INTEGER PRIMARY KEY, price); INSERT INTO product VALUES (1, 10)"
         )
     return tmp_path / "db"
+
+
+@pytest.fixture
+def engine(path):
+    yield (made := sql.create_engine(f"sqlite:///{path}"))
+    made.dispose()
 
 
 @pytest.fixture

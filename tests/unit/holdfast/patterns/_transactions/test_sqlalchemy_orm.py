@@ -10,7 +10,6 @@ import threading
 import weakref
 
 import pytest
-import sqlalchemy as sql
 from holdfast._shared.system import elapsed_ms
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._transactions import records, sqlalchemy_core
@@ -18,24 +17,7 @@ from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from tests.unit.holdfast.patterns._transactions.probes import in_loop, invalidate, look
-
-READ, WRITE = sql.text("SELECT price FROM product"), sql.text("UPDATE product SET price = 20")
-
-
-class Base(orm.DeclarativeBase):
-    pass
-
-
-class Product(Base):
-    __tablename__ = "product"
-    id = sql.Column(sql.Integer, primary_key=True)
-    price = sql.Column(sql.Integer)
-
-
-@pytest.fixture
-def engine(path):
-    yield (made := sql.create_engine(f"sqlite:///{path}"))
-    made.dispose()
+from tests.unit.holdfast.patterns._transactions.products import READ, WRITE, Product
 
 
 @pytest.fixture(params=["session", "connection"])

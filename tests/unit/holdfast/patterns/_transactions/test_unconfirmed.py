@@ -12,7 +12,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from tests.unit.holdfast.django.conftest import site  # noqa: F401 - a fixture
 from tests.unit.holdfast.patterns._transactions.probes import in_loop
-from tests.unit.holdfast.patterns._transactions.test_sqlalchemy_orm import READ, WRITE, Product, engine  # noqa: F401
+from tests.unit.holdfast.patterns._transactions.products import READ, WRITE, Product
 
 # ruff: noqa: F811 - fixtures
 
