@@ -378,7 +378,7 @@ def _watch_dropped(
     if not watches.is_inherited and not loop.is_closed():
         _call_soon(loop, watches.cancel, parts)
         message = (
-            f"a watch of the keys from {logged_key(keys.start)} on was not closed: use"
+            f"a watch of the keys from {logged_key(keys.start)!r} on was not closed: use"
             " `async with client.watch(...) as changes:` or `await changes.aclose()`"
         )
         warnings.warn(message, ResourceWarning, _CALLER)

@@ -17,6 +17,7 @@ from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 import pytest
 import sqlalchemy as sql
 from holdfast import Compare, HoldfastError, Step
+from holdfast.patterns import BlockingCached, NotStoredError
 from holdfast_chaos.cluster.worker_process import WorkerProcess
 from holdfast_cli.tools.dev.mosquitto import HOST, PROGRAM
 
@@ -31,6 +32,7 @@ pytestmark = [pytest.mark.skipif(PROGRAM is None, reason="needs mosquitto"), pyt
 
 NAME, VALUE = "zq7markedname", "zq7markedvalue"
 KEY = f"user/{NAME}"
+THING = "zqmarkedthing"  # a word, as the prefix of a key is
 SCHEMA = {"properties": {"mode": {"enum": ["eco"]}}}
 # A worker has no option for its level.
 DEBUGGING_WORKER = f"""
@@ -146,7 +148,7 @@ def fail_calls_on_keys(site):
     fails(stranger.get, KEY)
     fails(stranger.put, KEY, VALUE)
     fails(stranger.txn, [], [Step.put(KEY, VALUE)])
-    fails(stranger.scan_page, start=KEY, end=KEY + "z")
+    fails(stranger.scan_page, start=KEY)
     with pytest.raises(HoldfastError), stranger.watch(start=KEY, end=KEY + "z") as changes:
         next(iter(changes))
     site.run("namespace create small --noevict --budget 1MiB")
@@ -184,6 +186,8 @@ def fail_calls_on_devices(site):
     fails(site.connect(site.stranger).devices.get, NAME)
     assert not list(fleet.list(prefix=NAME + "*"))
     assert not list(fleet.list(where=[f"desired/pin={VALUE.upper()}"]))
+    fleet.update(THING + "/shadow", {"mode": "eco"})
+    fails(site.connect(site.stranger).devices.get, THING + "/shadow")
     site.run("role create lamp")
     site.run("role grant lamp device -n fleet")
     site.run("user create lamps --role lamp")
@@ -222,6 +226,19 @@ def fail_rows(site, kind):
     site.connect(namespace=lamps).devices.set_schema(SCHEMA)
     site.run(f"follow create lamps --to {kind} --devices --column mode --install --no-wait -n {lamps}")
     site.until_shown(f"follow status lamps -n {lamps}", NAME)
+
+
+def fail_a_cache_by_a_postponed_row(site):
+    site.run("namespace create late --noevict")
+    keys = site.connect(namespace="late", timeout_s=2)
+    patient = site.connect(namespace="late")
+    patient.changes.create("db", stores=True)
+    patient.remove(KEY)
+    patient.changes.confirm(patient.changes.take("db"), {KEY: f"not yet: {VALUE} has no parent"})
+    cache = BlockingCached(keys, prefix="user/", ttl=60, load=str, write_behind=True)
+    with pytest.raises(NotStoredError) as raised:
+        cache.get(NAME)
+    logging.getLogger("holdfast.application").error("%s", raised.value)
 
 
 def fail_a_job_by_a_row(site):
@@ -267,15 +284,17 @@ def test_no_log_shows_a_key_or_a_value(tmp_path, postgres, caplog):
         fail_requests_by_mqtt(site)
         for kind in site.urls:
             fail_rows(site, kind)
+        fail_a_cache_by_a_postponed_row(site)
         fail_a_job_by_a_row(site)
         fail_a_mirror_and_a_restore(site)
         fail_in_an_outage(site)
         logs = site.logs() | {"sdk": caplog.text}
 
-    forms = [form.lower() for mark in (NAME, VALUE) for form in forms_of(mark)]
+    forms = [form.lower() for mark in (NAME, THING, VALUE) for form in forms_of(mark)]
     lines = [(source, line) for source, text in logs.items() for line in text.splitlines()]
     assert [(source, line) for source, line in lines if any(form in line.lower() for form in forms)] == []
     assert f'"keys": ["user/{hashed(KEY)}"]' in logs["audit"]
+    assert f'"start": "user/{hashed(KEY)}", "end": ""' in logs["audit"]
     assert f'"key": "user/{hashed(KEY)}"' in logs["audit"]
     assert f'"act": "/v1/namespaces/default/keys/user/{hashed(KEY)}"' in logs["audit"]
     assert f'"device": "{hashed(NAME)}"' in logs["audit"]

@@ -21,6 +21,7 @@ from holdfast.patterns._caching import caching
 from holdfast.testing import FakeBlockingClient
 from holdfast_cli.app import root
 
+from tests.hashed_keys import hashed
 from tests.integration.process_cluster import ROOT, ProcessCluster, eventually
 from tests.integration.secured_cluster import command
 
@@ -268,7 +269,7 @@ def test_errors_of_a_consumer_that_stores_name_their_cause(client):
     storing(client)
     client.put("k", "v")
 
-    with pytest.raises(holdfast.DeadlineError, match="b'k' is not known to be stored"):
+    with pytest.raises(holdfast.DeadlineError, match=f"{hashed('k')} is not known to be stored"):
         client.changes.wait("k", timeout_s=0.2)
     with pytest.raises(holdfast.InvalidError, match="the result of `handle`"):
         client.changes.follow("db", lambda page: True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import socket
 import sqlite3
 from collections.abc import Callable
@@ -28,6 +29,10 @@ _CONNECTING: Final = {"connect_timeout": "10", "tcp_user_timeout": "20000", "kee
 
 # The SQLSTATEs of connections, logins, transactions, resources, privileges and missing objects.
 _HARMLESS_STATES: Final = ("08", "25", "28", "3D", "3F", "40", "425", "427", "42P", "53", "55", "57", "58")
+# SQLite has one code for these faults of the schema, and for errors of functions, which may quote a row.
+_SQLITE_SCHEMA_FAULT: Final = re.compile(
+    r"no such |table .* has no column |foreign key mismatch|ON CONFLICT clause|cannot modify "
+)
 
 
 class Unusable(ExplainedError):
@@ -43,7 +48,7 @@ def database_failure(what: str, cause: str, error: Any) -> Unusable:
     if isinstance(error, sqlite3.Error):
         code = getattr(error, "sqlite_errorname", "")  # the driver's own errors have none
         may_quote = code in ("", "SQLITE_ERROR") or code.startswith("SQLITE_CONSTRAINT")
-        is_harmless = not may_quote or cause.startswith("no such ")
+        is_harmless = not may_quote or bool(_SQLITE_SCHEMA_FAULT.match(cause))
     elif code := error.sqlstate or "":
         # An error has a context if it comes from a parameter or a function, which may raise any code.
         is_harmless = code.startswith(_HARMLESS_STATES) and not error.diag.context

@@ -48,7 +48,7 @@ def authorize(caller: Caller, namespace: str, method: str, request: Any) -> bool
         target = f"{field} of {target}"
     refusal = caller.denied(
         f"call {act} for {target} in namespace {namespace[:80]!r}",
-        {"act": act, "namespace": namespace[:80], "keys": [name.encode()]},
+        {"act": act, "namespace": namespace[:80], "keys": [logged_device(name)]},
     )
     refusal.field = field
     raise refusal

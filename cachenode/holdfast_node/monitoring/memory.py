@@ -12,7 +12,6 @@ import logging
 import mmap
 import os
 import resource
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
@@ -174,7 +173,6 @@ def end_when_exhausted() -> None:
     event loop, so a log handler is the one place that sees them all.
     """
     logging.getLogger().handlers.insert(0, _Watch())
-    threading.excepthook = lambda failed: log.error("node.thread_failed", exc_info=failed.exc_value)
 
 
 class _Watch(logging.Handler):

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from enum import IntEnum
 from typing import Any, Final, Protocol
 
+from holdfast._shared.logged_errors import ExplainedError
 from holdfast.errors import HoldfastError, Reason, error
 from msgspec import Struct
 
@@ -45,14 +46,14 @@ class Code(IntEnum):
     UNAUTHENTICATED = 16
 
 
-class StatusError(Exception):
+class StatusError(ExplainedError):
     """Ends a call with a gRPC status other than OK.
 
     `reason` comes from the underlying HoldfastError, or is 0.
     """
 
     def __init__(self, code: Code, message: str, trailers: Trailers = (), reason: int = 0) -> None:
-        super().__init__(message)
+        super().__init__(message, logged=code.name)
         self.code = code
         self.message = message
         self.trailers = trailers

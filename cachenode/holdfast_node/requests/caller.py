@@ -20,7 +20,7 @@ from functools import cached_property
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote, unquote
 
-from holdfast._shared.logged_keys import logged_device
+from holdfast._shared.logged_keys import logged_device, logged_key
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import ShardMap
 from holdfast.types import Outcome
@@ -428,19 +428,25 @@ class Caller:
             return done, author
         record = self.recorder("write")
 
+        def described(op: Op) -> dict[str, Any]:
+            fields = _described(namespace, op, skip)
+            if self._is_cleared and "keys" in fields:  # they may be devices, whose names have no prefix
+                fields["keys"] = [logged_key(key, prefix=b"") for key in fields["keys"]]
+            return fields
+
         def recording(outcome: Outcomes | HoldfastError, applied_index: int) -> None:
             done(outcome, applied_index)
             for at, op in enumerate(ops):
                 result = outcome if isinstance(outcome, HoldfastError) else outcome[at]
                 if op.many and not isinstance(result, HoldfastError) and result.many:
                     for key, revision in zip(op.many.keys, result.many.revisions, strict=True):
-                        fields = _described(namespace, Op(0, PUT, key), skip)
+                        fields = described(Op(0, PUT, key))
                         record({**fields, "result": "OK" if revision else "REFUSED", "revision": revision})
                 elif not isinstance(result, HoldfastError):
                     name = Reason(result.error).name if result.error else "OK"
-                    record({**_described(namespace, op, skip), "result": name, "revision": result.revision})
+                    record({**described(op), "result": name, "revision": result.revision})
                 elif result.outcome is Outcome.UNKNOWN:
-                    record({**_described(namespace, op, skip), "result": "UNKNOWN"})
+                    record({**described(op), "result": "UNKNOWN"})
 
         return recording, author
 

@@ -74,7 +74,7 @@ class Differences:
             new = Difference(
                 group, index, odd, start.hex(), end.hex(), _describe(entry, index, odd, _key_text)
             )
-            logged = _describe(entry, index, odd, _logged_bound)
+            logged = _describe(entry, index, odd, logged_key)
             log.error("replica.differs group=%d index=%d nodes=%s: %s", group, index, odd, logged)
             self._replace({**self.by_group, group: new})
         elif known is not None and not odd:
@@ -126,7 +126,3 @@ def _describe(entry: MapEntry, index: int, odd: list[int], key_text: Callable[[b
 
 def _key_text(key: bytes) -> str:
     return repr(key)[1:] if key else ""
-
-
-def _logged_bound(key: bytes) -> str:
-    return logged_key(key) if key else ""

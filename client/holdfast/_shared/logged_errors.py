@@ -1,11 +1,14 @@
 """Describes an error in a log without the keys and values that its message may quote.
 
-Invariant: a HoldfastError quotes a key, a value or a device's name only with a reason in `QUOTING_REASONS`.
-The one exception is the deadline of `changes.wait`, which neither nodes nor workers call.
+Invariants:
+- A HoldfastError quotes a key, a value or a device's name only with a reason in `QUOTING_REASONS`.
+- The other exceptions that nodes and Raft define quote none.
+- An error that must quote them nonetheless is an ExplainedError, and has a second text for logs.
 """
 
 from __future__ import annotations
 
+import re
 import traceback
 from typing import Final
 
@@ -14,7 +17,8 @@ from holdfast.errors import HoldfastError, MethodNotSupportedError, Reason, TlsE
 QUOTING_REASONS: Final = frozenset(
     {Reason.INVALID, Reason.CONDITION_FAILED, Reason.WRONG_TYPE, Reason.NOT_STORED}
 )
-# These speak of files, addresses and names in the code. KeyError, ValueError and many others quote data.
+_FIELD_TAIL: Final = re.compile(r"\W.*", re.DOTALL)  # a path may continue with the keys of a document
+# In nodes and workers, these speak of files, addresses and names in the code.
 _HARMLESS_TYPES: Final = (OSError, ImportError, AttributeError, NameError, MemoryError, RecursionError)
 _HARMLESS_PACKAGES: Final = ("holdfast_raft.", "holdfast_node.")
 
@@ -32,22 +36,28 @@ class ExplainedError(Exception):
 
 
 def logged_error(error: BaseException) -> str:
-    """Returns the error's message if it cannot quote a key or a value, and otherwise its reason or type."""
-    kind = type(error)
+    """Returns what a log may show of any error, even of one that an application has raised.
+
+    That is the message or reason of an error of ours, and otherwise its class and the line that raised it.
+    """
     if isinstance(error, ExplainedError):
         return error.logged
     if isinstance(error, HoldfastError):
         is_about_setup = isinstance(error, TlsError | MethodNotSupportedError)
         if is_about_setup or error.reason not in QUOTING_REASONS:
             return str(error)
-        return f"{error.reason.name}: {error.field}" if error.field else error.reason.name
-    if isinstance(error, _HARMLESS_TYPES) or kind.__module__.startswith(_HARMLESS_PACKAGES):
-        return f"{kind.__name__}: {error}"
-    return kind.__name__
+        field = _FIELD_TAIL.sub("", error.field)
+        return f"{error.reason.name}: {field}" if field else error.reason.name
+    name = type(error).__name__
+    frames = list(traceback.walk_tb(error.__traceback__))
+    if not frames:
+        return name
+    frame, line = frames[-1]
+    return f"{name} at {frame.f_code.co_filename}:{line}"
 
 
 def logged_traceback(error: BaseException) -> str:
-    """Returns the stacks of an error, its causes and its members, each followed by its `logged_error`."""
+    """Returns the stacks of an error, its causes and its members. It is only for nodes and workers."""
     parts: list[str] = []
     waiting, seen = [("", error)], set[int]()
     while waiting:
@@ -56,7 +66,7 @@ def logged_traceback(error: BaseException) -> str:
             continue
         seen.add(id(each))
         stack = "".join(traceback.format_tb(each.__traceback__))
-        parts.append(f"{heading}Traceback (most recent call last):\n{stack}{logged_error(each)}")
+        parts.append(f"{heading}Traceback (most recent call last):\n{stack}{_last_line(each)}")
         if each.__cause__ is not None:
             waiting.append(("Caused by:\n", each.__cause__))
         elif each.__context__ is not None and not each.__suppress_context__:
@@ -64,3 +74,12 @@ def logged_traceback(error: BaseException) -> str:
         if isinstance(each, BaseExceptionGroup):
             waiting += [("In the group:\n", member) for member in reversed(each.exceptions)]
     return "\n".join(parts)
+
+
+def _last_line(error: BaseException) -> str:
+    kind = type(error)
+    if isinstance(error, ExplainedError | HoldfastError):
+        return f"{kind.__name__}: {logged_error(error)}"
+    if isinstance(error, _HARMLESS_TYPES) or kind.__module__.startswith(_HARMLESS_PACKAGES):
+        return f"{kind.__name__}: {error}"
+    return kind.__name__

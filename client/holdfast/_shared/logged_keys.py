@@ -19,10 +19,12 @@ def logged_key(key: bytes, prefix: bytes | None = None) -> str:
     """Returns the key's prefix, `#`, and the start of the whole key's SHA-256, such as `user/#27a51f82`.
 
     Args:
-        key: The key as the cluster stores it.
+        key: The key as the cluster stores it. The open end of a range is empty, and stays so.
         prefix: The prefix that the cache or job was given. Without one, the key's first word counts as its
             prefix if `/` or `:` follows it.
     """
+    if not key:
+        return ""
     if prefix is None:
         first_part = _FIRST_PART.match(key)
         prefix = first_part[0] if first_part else b""

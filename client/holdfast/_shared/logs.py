@@ -15,6 +15,7 @@ import re
 import select
 import stat
 import sys
+import threading
 import time
 from collections.abc import Callable
 from typing import Final
@@ -133,6 +134,7 @@ def set_up(level: str, form: str, *, process: str = "node", hide: Callable[[str]
     for name in OWN_LOGGERS:
         logging.getLogger(name).setLevel(least)
     sys.excepthook = lambda *exc_info: root.critical("%s.crashed", process, exc_info=exc_info)
+    threading.excepthook = lambda failed: root.error("%s.thread_failed", process, exc_info=failed.exc_value)
     sys.unraisablehook = lambda failed: root.error("%s.error_ignored", process, exc_info=failed.exc_value)
 
 

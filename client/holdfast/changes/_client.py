@@ -24,6 +24,8 @@ from holdfast._shared.consumers import (
     READER,
     wait_advice,
 )
+from holdfast._shared.logged_errors import ExplainedError
+from holdfast._shared.logged_keys import logged_key
 from holdfast._shared.protocol.argument_types import flag, invalid, octets, real, text, whole, wrong_type
 from holdfast._shared.protocol.arguments import checked_revision, key_bytes
 from holdfast._shared.retry import is_transient
@@ -55,6 +57,10 @@ SLOW_TIMEOUT_S: Final = 10.0
 """The minimum default timeout for calls that carry a page or wait for all shards."""
 _CallbackRequest = tuple[Callable[[Any], Any], Any, "asyncio.Future[Any]"]
 """A function to run in the caller's thread, its argument, and the future for its result."""
+
+
+class _LateError(DeadlineError, ExplainedError):
+    """A write is not stored yet. The message has the reason for which a consumer has postponed it."""
 
 
 class Service(Protocol):
@@ -347,8 +353,11 @@ class ChangeQueues:
             await self._call(request, timeout_s, self._service.map.units_of(namespace).placed(raw))
         except DeadlineError as exc:  # the last attempt often times out without a message from the node
             advice = f": {wait_advice(namespace)}"
-            message = f"{raw[:80]!r} is not known to be stored yet ({exc.message.replace(advice, '')})"
-            raise error(Reason.DEADLINE, message + advice) from None
+            what = f"{logged_key(raw)} is not known to be stored yet"
+            why = exc.message.replace(advice, "")
+            late = _LateError(Reason.DEADLINE, f"{what} ({why}){advice}")
+            late.logged = f"DEADLINE: {what}{advice}"
+            raise late from None
 
     # ---- parts ----
 

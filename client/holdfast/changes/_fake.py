@@ -314,7 +314,7 @@ class FakeChanges:
         def is_stored() -> bool:
             storing = [queue for queue in self._queues.values() if queue.stores(request.key)]
             if not storing:
-                raise error(Reason.UNKNOWN_CONSUMER, f"no consumer stores {request.key!r}")
+                raise error(Reason.UNKNOWN_CONSUMER, "no consumer stores this key")
             waiting = [queue.changes[request.key] for queue in storing if request.key in queue.changes]
             reasons = (change.refusal for change in waiting if not change.refusal.startswith(NOT_YET))
             if refusal := next(filter(None, reasons), ""):
@@ -328,7 +328,7 @@ class FakeChanges:
             return not waiting
 
         if not await self._until(is_stored, timeout_s):
-            raise error(Reason.DEADLINE, f"{request.key!r} still waits in a queue")
+            raise error(Reason.DEADLINE, "the write still waits in a queue")
 
     async def _until(self, holds: Callable[[], bool], limit_s: float) -> bool:
         """Waits in real time for another task to make the condition true, and returns whether it holds."""

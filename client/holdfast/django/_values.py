@@ -22,12 +22,12 @@ from urllib.parse import quote
 from asgiref.sync import sync_to_async
 
 from holdfast._shared.cached_values import RESERVED, shortened
+from holdfast._shared.logged_errors import logged_error
 from holdfast._shared.protocol.argument_types import real
 from holdfast._shared.protocol.arguments import TTL_MS_MAX, TTL_MS_MIN
 from holdfast.errors import ClientUnusableError, Reason
 from holdfast.keys import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from holdfast.patterns._arguments import SUFFIX_BYTES
-from holdfast.patterns._errors import logged_error
 from holdfast.patterns._outages.callers import Caller, ThreadCaller
 from holdfast.patterns._outages.shards import logged_cache_key
 from holdfast.types import Reading

@@ -15,7 +15,6 @@ from holdfast._bulk.ranges import Backend
 from holdfast._session.call import Answer
 from holdfast._shared.protocol import wire
 from holdfast.client import Client
-from holdfast.errors import HoldfastError, Reason
 
 
 def caching(client: Client) -> Client:
@@ -39,13 +38,6 @@ async def is_stored(client: Client, key: bytes) -> bool:
     """
     await client._backend.wait_for_cluster(client.timeout_s)
     return key.startswith(client._backend.stored_prefixes(client.namespace) or ())
-
-
-def why_not_stored(error: HoldfastError) -> str:
-    """Returns why a wait for write-behind has failed, without the refusal, which may quote the row."""
-    if error.reason is Reason.NOT_STORED:
-        return "NOT_STORED: the write was refused; `__cause__` and the job's status say why"
-    return str(error)
 
 
 class _Flagging:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -56,14 +55,6 @@ class LockTimeoutError(PatternError, TimeoutError):
 
 class LeaseLostError(PatternError):
     """The lock or permit was not renewed in time, or its cluster was replaced. Another may hold it now."""
-
-
-def logged_error(error: BaseException) -> str:
-    """Returns an exception's class and the line that raised it. Its message may hold a key or a value."""
-    places = [
-        f" at {frame.f_code.co_filename}:{line}" for frame, line in traceback.walk_tb(error.__traceback__)
-    ]
-    return type(error).__name__ + "".join(places[-1:])
 
 
 @contextmanager

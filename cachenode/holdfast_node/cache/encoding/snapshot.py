@@ -467,7 +467,9 @@ class Builder:
         """Adds the next chunk. Raises CorruptImageError if it is invalid."""
         try:
             self._load_chunk(pb.Chunk.FromString(chunk))
-        except (WireError, ValueError, LookupError, struct.error) as error:
+        except LookupError as error:  # its message may be a key
+            raise CorruptImageError("snapshot chunk refused: it refers to something missing") from error
+        except (WireError, ValueError, struct.error) as error:
             raise CorruptImageError(f"snapshot chunk refused: {error}") from error
         self._checksum.update(_SIZE.pack(len(chunk)))
         self._checksum.update(chunk)

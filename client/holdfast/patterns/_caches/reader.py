@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from holdfast._shared.cached_values import ABSENT, CLAIM_MS
+from holdfast._shared.logged_errors import logged_error
 from holdfast._shared.system import elapsed_ms
 from holdfast.errors import HoldfastError
 from holdfast.patterns import _transactions as transactions
@@ -24,7 +25,6 @@ from holdfast.patterns._errors import (
     LoadError,
     LoadTimeoutError,
     NotStoredError,
-    logged_error,
 )
 from holdfast.patterns._loading import metrics, tags
 from holdfast.patterns._loading.entries import Entry, Fetched, Lookup, entry_of

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Any, Final
 
+from holdfast._shared.logged_errors import logged_error
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.protocol.arguments import TTL_MS_MIN
 from holdfast._shared.text import seconds_text
@@ -17,8 +18,8 @@ from holdfast.client import Client
 from holdfast.errors import HoldfastError, PermissionDeniedError, Reason, error
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._caches import switch
-from holdfast.patterns._caching import caching, is_stored, why_not_stored
-from holdfast.patterns._errors import InvalidationError, NotStoredError, StoreError, logged_error, noted_on
+from holdfast.patterns._caching import caching, is_stored
+from holdfast.patterns._errors import InvalidationError, NotStoredError, StoreError, noted_on
 from holdfast.patterns._loading import tags
 from holdfast.patterns._loading.entries import Entry, Lookup, entry_of
 from holdfast.patterns._loading.filler import Filler
@@ -281,7 +282,7 @@ async def write_behind(
             await client.changes.wait(key, revision)
     except HoldfastError as exc:  # this error would wrongly suggest that nothing has changed
         message = f"{logged_cache_key(key)} is changed in the cluster, but not in the database"
-        raise NotStoredError(f"{message}: {why_not_stored(exc)}") from exc
+        raise NotStoredError(f"{message} ({logged_error(exc)}): see `__cause__`") from exc
 
 
 async def _check_stored(client: Client, key: bytes) -> None:

@@ -10,10 +10,11 @@ from functools import partial
 from typing import Any, Literal, NamedTuple
 
 from holdfast._shared.cached_values import ABSENT
+from holdfast._shared.logged_errors import logged_error
 from holdfast._shared.threads import in_new_thread
 from holdfast.keys import VALUE_BYTES_MAX
 from holdfast.patterns import _transactions as transactions
-from holdfast.patterns._errors import BadValueError, LoadError, LoadTimeoutError, logged_error
+from holdfast.patterns._errors import BadValueError, LoadError, LoadTimeoutError
 from holdfast.patterns._loading.entries import Entry, Lookup
 from holdfast.patterns._loading.settings import Settings, Ttl, fresh_ms
 from holdfast.patterns._outages.callers import Caller, ThreadCaller

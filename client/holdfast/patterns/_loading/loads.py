@@ -33,11 +33,12 @@ from holdfast._shared.cached_values import (
     PLACEHOLDER_MS,
     shortened,
 )
+from holdfast._shared.logged_errors import logged_error
 from holdfast._shared.retry import is_unstored
 from holdfast._shared.system import elapsed_ms
 from holdfast._shared.text import seconds_text
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason
-from holdfast.patterns._caching import caching, is_stored, why_not_stored
+from holdfast.patterns._caching import caching, is_stored
 from holdfast.patterns._errors import LoadError, LoadTimeoutError, NotStoredError
 from holdfast.patterns._loading import markers, tags
 from holdfast.patterns._loading.settings import Settings
@@ -471,4 +472,4 @@ async def _wait(cluster: Cluster, key: bytes, settings: Settings, is_refresh: bo
         # A refresh could cache the row just after an operator has had the write tried again.
         is_final = error.reason is Reason.NOT_STORED and not is_refresh
         if not (is_final or error.reason is Reason.UNKNOWN_CONSUMER):
-            raise NotStoredError(f"{unknown}: {why_not_stored(error)}") from error
+            raise NotStoredError(f"{unknown} ({logged_error(error)}): see `__cause__`") from error

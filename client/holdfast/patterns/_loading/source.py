@@ -8,7 +8,8 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable
 from typing import Final
 
-from holdfast.patterns._errors import CircuitOpenError, logged_error
+from holdfast._shared.logged_errors import logged_error
+from holdfast.patterns._errors import CircuitOpenError
 from holdfast.patterns._loading.settings import WAIT_S, Settings
 
 BYPASSING_MAX: Final = 32

@@ -17,8 +17,8 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from types import ModuleType
 
 from holdfast._process import fork_guard
+from holdfast._shared.logged_errors import logged_error
 from holdfast._shared.system import elapsed_ms
-from holdfast.patterns._errors import logged_error
 from holdfast.patterns._transactions import records, search, unconfirmed
 from holdfast.patterns._transactions.failures import Failure
 from holdfast.patterns._transactions.records import Invalidation, Reader, Record, View, leave, log

@@ -17,8 +17,9 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from holdfast._shared.logged_errors import logged_error
 from holdfast._shared.system import elapsed_ms
-from holdfast.patterns._errors import InvalidationError, logged_error
+from holdfast.patterns._errors import InvalidationError
 from holdfast.patterns._transactions.failures import Failure, Failures
 from holdfast.patterns._transactions.statements import Kind
 

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import subprocess
 import sys
 
 import pytest
-from holdfast._shared.logged_errors import ExplainedError
+from holdfast._shared.logged_errors import ExplainedError, logged_error
 from holdfast._shared.logs import JsonFormatter, TextFormatter
 from holdfast.errors import Reason, error
+from holdfast_node.requests.call import Code, StatusError
 
 
 def record(message: str, *, failed: bool = False) -> logging.LogRecord:
@@ -65,7 +67,8 @@ def caused(failure: BaseException, cause: BaseException) -> BaseException:
         (KeyError(KEY), "KeyError"),
         (caused(RuntimeError(KEY), AssertionError(KEY)), "AssertionError"),
         (ExceptionGroup(KEY, [UnicodeDecodeError("ascii", KEY.encode(), 0, 1, KEY)]), "UnicodeDecodeError"),
-        (error(Reason.INVALID, KEY, field="desired"), "INVALID: desired"),
+        (error(Reason.INVALID, KEY, field=f"desired/{KEY}"), "INVALID: desired"),
+        (StatusError(Code.INVALID_ARGUMENT, KEY), "StatusError: INVALID_ARGUMENT"),
         (ExplainedError(f"cannot store {KEY}", logged="cannot store a row"), "cannot store a row"),
         (caused(ValueError(KEY), error(Reason.NO_QUORUM, "node 2 is down")), "NO_QUORUM: node 2 is down"),
         (caused(ValueError(KEY), OSError(28, "No space left")), "No space left"),
@@ -78,6 +81,33 @@ def test_a_stack_has_only_the_messages_that_cannot_quote_data(failure, shown) ->
     for line in (TextFormatter().format(made), JsonFormatter().format(made)):
         assert shown in line
         assert KEY not in line
+
+
+@pytest.mark.parametrize("fail", [lambda: os.chdir(KEY), lambda: getattr(1, KEY), lambda: {}[KEY]])
+def test_an_error_of_an_application_is_named_by_its_class_and_line(fail) -> None:
+    with pytest.raises((OSError, AttributeError, KeyError)) as raised:
+        fail()
+
+    assert logged_error(raised.value) == f"{raised.typename} at {__file__}:{fail.__code__.co_firstlineno}"
+
+
+CRASHES = """
+import sys, threading
+from holdfast._shared import logs
+logs.set_up("info", "text", process="worker")
+thread = threading.Thread(target=int, args=[sys.argv[1]])
+thread.start()
+thread.join()
+int(sys.argv[1])
+"""
+
+
+def test_the_crash_of_a_thread_or_process_shows_no_data() -> None:
+    ended = subprocess.run([sys.executable, "-c", CRASHES, KEY], capture_output=True, text=True, check=False)
+
+    assert "worker.thread_failed" in ended.stderr
+    assert "worker.crashed" in ended.stderr
+    assert KEY not in ended.stderr
 
 
 @pytest.mark.parametrize(
