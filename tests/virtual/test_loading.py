@@ -196,7 +196,9 @@ async def test_mistakes_are_refused_by_name(cluster):
     for name in ("entry:", "typed:", "tagged:"):
         await (await cluster.client()).put("k", RESERVED + name.encode())
         refusal = await error_of(load(cluster))
-        assert (refusal.reason, name in refusal.message) == (Reason.WRONG_TYPE, True)
+        assert refusal.reason == Reason.WRONG_TYPE
+        assert "only the Python SDK reads" in refusal.message
+        assert name not in refusal.message  # It is a part of the value.
 
 
 @pytest.mark.parametrize("is_refused", [False, True])
@@ -250,6 +252,38 @@ async def test_python_waits_out_a_rate_limit_instead_of_bypassing_a_warm_cache(c
         loads.append(number)
 
     assert (await asyncio.gather(*map(row, range(60))), loads) == ([1] * 60, [])
+
+
+@with_cluster()
+async def test_two_releases_that_share_a_busy_key_both_hit_and_obey_a_plain_delete(cluster):
+    client, rows, loads = await cluster.client(), ["old"], []
+
+    def release(name):
+        async def read(number):
+            row = rows[-1]
+            loads.append(name)
+            await asyncio.sleep(0.5)
+            return f"{name} {row}"
+
+        return cached(client, ttl=None, prefix="contested/")(read)
+
+    async def use(name):
+        for _ in range(20):
+            assert await releases[name](1) == f"{name} {rows[-1]}"
+            await asyncio.sleep(0.2)
+
+    releases = {name: release(name) for name in "ab"}
+    await asyncio.gather(*map(use, "ababab"))
+    assert len(loads) <= 4
+
+    rows.append("new")
+    loads.clear()
+    await client.delete("contested/1")
+    await asyncio.gather(*map(use, "ababab"))
+    assert sorted(loads) == ["a", "b"]
+
+    await asyncio.sleep(61)
+    assert [item.key async for item in client.scan()] == [b"contested/1"]
 
 
 @with_cluster()

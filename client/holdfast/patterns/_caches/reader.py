@@ -27,6 +27,7 @@ from holdfast.patterns._errors import (
     NotStoredError,
 )
 from holdfast.patterns._loading import metrics, tags
+from holdfast.patterns._loading.contests import Contests
 from holdfast.patterns._loading.entries import Entry, Fetched, Lookup, entry_of
 from holdfast.patterns._loading.filler import Filler
 from holdfast.patterns._loading.loader import Loader, bound_here, enclosing_keys, leave_caller
@@ -54,6 +55,7 @@ class Reader:
 
     def __init__(self, settings: Settings, counts: Counter[str], filler: Filler) -> None:
         self._settings, self._counts, self._filler = settings, counts, filler
+        self._contests = Contests()
         self._refreshing: set[bytes] = set()
         self._tried: OrderedDict[tuple[bytes, int], float] = OrderedDict()  # earliest time of a new refresh
 
@@ -99,6 +101,8 @@ class Reader:
         limit_s, wait_s = self._settings.timeout_s, self._settings.wait_s
         for attempt in itertools.count():
             fetched |= await self.hits(caller, readings, loader, began_ms, is_first=not attempt)
+            if loader.kind == "call" and not fetched:  # such a loader has only one key
+                fetched = await self._from_side_keys(caller, readings, loader)
             tickets = [Ticket(each, reading) for each, reading in readings.items() if each.key not in fetched]
             if loader.kind == "none":
                 fetched |= {each.wanted.key: self._counted(_NOTHING, began_ms) for each in tickets}
@@ -174,6 +178,14 @@ class Reader:
         return fetched
 
     # ---- misses ----
+
+    async def _from_side_keys(self, caller: Caller, readings: Readings, loader: Loader) -> FetchedByKey:
+        """Returns the values of the calls whose keys are in use by other functions or arguments."""
+        fetched = {}
+        for wanted, reading in readings.items():
+            if side := self._contests.side_lookup(wanted, reading):
+                fetched[wanted.key] = await self.fetch(caller, side, loader)
+        return fetched
 
     def _turn(self, tickets: list[Ticket], loader: Loader) -> Turn:
         """Creates the `Turn` in which the caller loads these missing keys or waits for them.

@@ -47,12 +47,14 @@ class Lookup(NamedTuple):
         tags: The tags that the entry must have.
         shape: Distinguishes the functions and arguments that have the same key; see `identity.py` and
             `shapes.py`.
+        fresh_max_ms: A limit on the `ttl` of a value that is loaded for it, or 0.
     """
 
     key: bytes
     name: Any = None
     tags: tuple[str, ...] = ()
     shape: str = ""
+    fresh_max_ms: int = 0
 
 
 class Entry(NamedTuple):

@@ -205,6 +205,8 @@ class Packer:
         own_ms = None
         if ttl is not None and not (callable(ttl) and data == ABSENT):
             own_ms = fresh_ms(ttl(value) if callable(ttl) else ttl)
+        if 0 < wanted.fresh_max_ms < (self._settings.ttl_ms if own_ms is None else own_ms):
+            own_ms = wanted.fresh_max_ms
         entry = Entry(data, own_ms or 0, tags, wanted.shape)
         is_stored = own_ms != 0 and self._fits(wanted.key, entry)
         return Prepared(value, entry, entry.lifetime_ms(wanted.key, self._settings) if is_stored else 0)
