@@ -116,18 +116,23 @@ class Codec:
             returned = ReturnType(*annotation_of(self._function), is_batch=self._is_batch)
         return DefaultSerializer(returned, may_use_typed=True)
 
-    def encode(self, value: Any, key: bytes) -> Encoded:
-        """Serializes a value for the cache, or raises BadValueError."""
+    def encode(self, value: Any, key: bytes, *, may_convert: bool = True) -> Encoded:
+        """Serializes a value for the cache, or raises BadValueError.
+
+        With `may_convert`, a serializer that the user has chosen may change it, such as a tuple into a list.
+        """
         if value is None:
             return Encoded(ABSENT, None)
-        return self._by_default(value, key) if self._own is None else self._by_own(self._own, value, key)
+        if self._own is None:
+            return self._by_default(value, key)
+        return self._by_own(self._own, value, key, may_convert=may_convert)
 
     def encode_loaded(self, value: Any, key: bytes) -> Encoded:
         """Serializes the result of a load. The caller gets that result even if it cannot be cached."""
         if self._is_outdated is not None and self._is_outdated():
             return Encoded(None, value)
         try:
-            return self.encode(value, key)
+            return self.encode(value, key, may_convert=False)
         except BadValueError as error:
             self._warn_once(str(error), "until then, such values are not cached")
             return Encoded(None, value)
@@ -135,12 +140,11 @@ class Codec:
     def encode_bare(self, value: Any, key: bytes, doubts: Sequence[FieldPath] = ()) -> bytes:
         """Serializes a write-behind value without a header, by default as JSON. Raises BadValueError."""
         if self._own is not None:
-            data, why = self._by_own(self._own, value, key).data, "its serializer would lose a part of it"
+            data = self._by_own(self._own, value, key, may_convert=True).data
             if data is not None and not data.startswith(RESERVED):
                 return data
-            raise BadValueError(
-                f"{self._named(value, key)} is not written: {'it begins as a mark' if data else why}"
-            )
+            why = "it begins as a mark" if data else "its serializer would lose a part of it"
+            raise BadValueError(f"{self._named(value, key)} is not written: {why}")
         try:
             data = self._default.dumps_plain(value)
             return rows.write(value, doubts) if doubts else data
@@ -171,7 +175,7 @@ class Codec:
             message = f"{self._named(value, key)} cannot be serialized ({_reason(error)}): {_ADVICE}"
             raise BadValueError(message) from None
 
-    def _by_own(self, serializer: Serializer[Any], value: Any, key: bytes) -> Encoded:
+    def _by_own(self, serializer: Serializer[Any], value: Any, key: bytes, *, may_convert: bool) -> Encoded:
         try:
             made = serializer.dumps(value)
             data = made.encode() if isinstance(made, str) else as_bytes(made)
@@ -180,13 +184,12 @@ class Codec:
             message = f"{self._named(value, key)} cannot be serialized ({_reason(error)}): convert it"
             raise BadValueError(f"{message}, or pass another `serializer`") from None
         change = None if serializer.loads in NOT_COMPARED else difference(value, copy)
-        if change and change.is_loss:
-            self._warn_once(
-                f"{self._named(value, key)} is not cached ({change.text})", "leave out `serializer`"
-            )
+        if change and (change.is_loss or not may_convert):
+            advice = "leave out `serializer`, or use only values that it preserves"
+            self._warn_once(f"{self._named(value, key)} is not cached ({change.text})", advice)
             return Encoded(None, value)
         if change:
-            advice = "leave out `serializer`, or convert the value before you return it"
+            advice = "leave out `serializer`, or convert the value before you store it"
             self._warn_once(f"its serializer changes {self._named(value, key)} ({change.text})", advice)
         return Encoded(ESCAPED + data if data.startswith(RESERVED) else data, copy)
 

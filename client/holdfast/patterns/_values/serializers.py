@@ -20,8 +20,9 @@ class Serializer(NamedTuple, Generic[V]):
     protobuf = Serializer(Message.SerializeToString, Message.FromString)
     ```
 
-    Callers receive the output of `loads`, with a `ChangedValueWarning` if it differs from the original value.
-    Dataclasses and pydantic models need no serializer.
+    A loaded value that `loads` would not give back as it was is returned uncached, and `set` stores such a
+    value in its changed form. Both cause a `ChangedValueWarning`. Dataclasses and pydantic
+    models need no serializer.
 
     Attributes:
         dumps: Converts a value to `bytes` or `str`.

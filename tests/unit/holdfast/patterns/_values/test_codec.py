@@ -368,11 +368,15 @@ def test_a_value_that_only_looks_like_json_is_refused_too_but_a_load_returns_it(
 
 @pytest.mark.parametrize("value", [{17: 30}, [(1, 2)], {"a": Role.ADMIN}], ids=repr)
 @pytest.mark.parametrize("serializer", [JSON, json], ids=["JSON", "module"])
-def test_a_chosen_serializer_may_convert_but_not_in_silence(serializer, value):
-    """Callers get what `loads` makes, as in earlier versions."""
+def test_a_chosen_serializer_may_convert_what_is_set_but_never_what_is_loaded(serializer, value):
     with pytest.warns(ChangedValueWarning, match=r"changes .*value\["):
         data, returned = Codec(serializer, None).encode(value, b"k")
     assert_same(returned, json.loads(data))
+
+    with pytest.warns(ChangedValueWarning, match=r"not cached \(value\["):
+        data, returned = Codec(serializer, None).encode_loaded(value, b"k")
+    assert data is None
+    assert returned is value
 
 
 def quoting(value):
@@ -391,13 +395,12 @@ def quoting(value):
 )
 def test_no_warning_or_error_shows_a_key_or_a_value(serializer, value, caplog):
     codec, key, told = Codec(serializer, None, prefix=b"shop.user/"), b"shop.user/hunter2", []
-    with pytest.warns(ChangedValueWarning, match="shop.user/#"):
-        codec.encode_loaded(value, key)
-    for encode in (codec.encode, codec.encode_bare):
-        try:
-            encode(value, key)
-        except BadValueError as error:
-            told += traceback.format_exception(error)
+    with pytest.warns(ChangedValueWarning, match="shop.user/#"):  # noqa: PT031 - each of them may warn
+        for encode in (codec.encode_loaded, codec.encode, codec.encode_bare):
+            try:
+                encode(value, key)
+            except BadValueError as error:
+                told += traceback.format_exception(error)
     assert "hunter2" not in "".join(told) + caplog.text
 
 
