@@ -344,6 +344,7 @@ class FakeClient(Client):
         evicts: bool = False,
     ) -> None:
         self.backend = FakeBackend(now_ms, namespace, evicts=evicts)
+        self._cached_functions: dict[bytes, Any] = {}  # those of other clients cannot meet their values
         super().__init__(
             self.backend, self.backend.watches, namespace=namespace, level=level, timeout_s=timeout_s
         )
@@ -445,6 +446,7 @@ class FakeBlockingClient(BlockingClient):
         except BaseException:
             thread.stop()
             raise
+        self._cached_functions = self._fake._cached_functions
         super().__init__(thread, self._fake)
 
     def fail_next(

@@ -109,7 +109,7 @@ def cached(
             client, prefix=prefix_of(definition, prefix), load=cast("Any", function), ttl=ttl, **chosen
         )
         identity = identify(definition, client, cache._settings.prefix, is_named=prefix is not None)
-        calls = _Calls(cache, function, key, identity)
+        calls = _Calls(cache, function, key, definition, identity)
         return cast("CachedFunction[P, R_co]", _wrapper(calls, function))
 
     return decorate
@@ -131,11 +131,12 @@ class _Calls:
         cache: Cached[Any, Any],
         function: Callable[..., Any],
         key: Callable[..., Key] | None,
+        definition: Definition,
         identity: Identity,
     ) -> None:
         self.cache = cache
         self._function, self._key, self._identity = function, key, identity
-        self._signature = _signature(function)
+        self._signature, self._owner = definition.signature, definition.owner
         self._hides_async = cache._blocks and is_async(inspect.unwrap(function))
         self._checking_codec = cache._codec.storing_unless(identity.is_outdated)
         self._has_warned = False
@@ -166,6 +167,8 @@ class _Calls:
             shape = shapes.shape_of(call.values)
         else:
             shape = shapes.shape_of_key(name, call.values, is_shared=not mark)
+        if self._owner:
+            mark += self._identity.mark_of_class(_class_of(next(iter(call.values))))
         names = tags.names_of(settings.tags(*call.args, **call.kwargs)) if settings.tags else ()
         wanted = Lookup(key, name, names, mark + (shape or ""))
         function = (
@@ -206,11 +209,19 @@ class _Calls:
         return Loader(awaited if is_async(self._function) else call, "call", codec)
 
     async def invalidate(self, /, *args: Any, **kwargs: Any) -> None:
-        scope = self.cache._scope(self._invalidated_names(_with_self(self._function, args), kwargs))
+        self._check_self(args)
+        scope = self.cache._scope(self._invalidated_names(args, kwargs))
         if await transactions.tenant(is_async=False):  # any tenant, so the request's thread is not needed
             copies = (tags.key_of(_tag_of_all_tenants(key)) for key in scope.keys or ())
             scope = scope._replace(keys=frozenset([*(scope.keys or ()), *copies]))
         await self.cache._invalidate(scope, (self._function, *args, *kwargs.values()))
+
+    def _check_self(self, args: tuple[Any, ...]) -> None:
+        """Checks that the arguments of a method include `self`. Otherwise they would give another key."""
+        if self._owner:
+            classes = _class_of(args[0]).__mro__ if args else ()
+            if self._owner.rpartition(".")[2] not in (each.__name__ for each in classes):
+                raise invalid("self", "is missing: write obj.method.invalidate(obj, ...)")
 
     def _invalidated_names(self, args: Any, kwargs: Any) -> list[Key]:
         """Returns the key of a call, and that of the same call with the annotated types."""
@@ -249,15 +260,6 @@ def _wrapper(calls: _Calls, function: Callable[..., Any]) -> Any:
     return wrapper
 
 
-def _signature(function: Any) -> inspect.Signature:
-    """Returns a signature without evaluating annotations, whose names may be undefined in Python 3.14."""
-    if sys.version_info >= (3, 14):
-        import annotationlib
-
-        return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
-    return inspect.signature(function)
-
-
 def _refusing_coroutines(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wraps a function so that it raises InvalidError if it returns a coroutine.
 
@@ -277,15 +279,9 @@ def _refusing_coroutines(function: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
-def _with_self(function: Any, args: tuple[Any, ...]) -> tuple[Any, ...]:
-    """Checks that the arguments of a method include `self`. Otherwise they would give another key."""
-    owner = getattr(function, "__qualname__", "").rpartition(".")[0].rpartition(".")[2]
-    if owner.isidentifier() and next(iter(_signature(function).parameters), "") in {"self", "cls"}:
-        first = args[0] if args else None
-        classes = (first if isinstance(first, type) else type(first)).__mro__
-        if owner not in (each.__name__ for each in classes):
-            raise invalid("self", "is missing: write obj.method.invalidate(obj, ...)")
-    return args
+def _class_of(receiver: object) -> type:
+    """Returns the class on which a method is called, from its `self` or `cls`."""
+    return receiver if isinstance(receiver, type) else type(receiver)
 
 
 def _copied(value: Any) -> Any:

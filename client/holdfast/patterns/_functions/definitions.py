@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import sys
 from collections.abc import Callable
 from types import CodeType, FrameType, FunctionType, MethodType
 from typing import Any, Final
@@ -22,23 +23,33 @@ class Definition:
     Attributes:
         name: The function's module and qualified name.
         file: The file of the function below all other decorators, and `line` its line.
+        owner: The qualified name of the class that defines it, if it takes `self` or `cls`.
     """
 
     def __init__(
         self, function: Any, key: Callable[..., Any] | None, serializer: Any, site: FrameType
     ) -> None:
-        self._parts, self.has_key = (function, key, serializer), key is not None
+        self._parts = function, key, serializer
+        self.has_key = key is not None
+        self._module = str(getattr(function, "__module__", None))
+        qualified_name = getattr(function, "__qualname__", "<>")
+        self.name = f"{module_name(self._module)}.{qualified_name}"
+
+        self.signature = _signature(function)
+        is_method = next(iter(self.signature.parameters), "") in {"self", "cls"}
+        owner = qualified_name.rpartition(".")[0]
+        self.owner: str = owner if is_method and not owner.endswith(">") else ""
+
         inner = inspect.unwrap(function)
         self._code: CodeType | None = inner.__code__ if inspect.isfunction(inner) else None
-        module = str(getattr(function, "__module__", None))
-        self._namespace = inner.__globals__ if self._code else imports.namespace_of(module)
+        self.file = self._code.co_filename if self._code else ""
+        self.line = self._code.co_firstlineno if self._code else 0
+        self._namespace = inner.__globals__ if self._code else imports.namespace_of(self._module)
         self._spec = self._namespace.get("__spec__")  # a reload makes a new one
+
         has_closure = bool(self._code and self._code.co_freevars)
         is_assembled = inner is not function or has_closure or key is not None or serializer is not None
         self._site = (site.f_globals, site.f_code) if is_assembled else None
-        self.name = f"{module_name(module)}.{getattr(function, '__qualname__', '<>')}"
-        self.file = self._code.co_filename if self._code else ""
-        self.line = self._code.co_firstlineno if self._code else 0
 
     @property
     def label(self) -> str:
@@ -58,6 +69,9 @@ class Definition:
                 found.append(sources_of(namespace, code))
         return found
 
+    def is_defined_by(self, kind: type) -> bool:
+        return kind.__qualname__ == self.owner and kind.__module__ == self._module
+
     def is_beside(self, other: Definition) -> bool:
         """Returns whether both functions come from one run of one module."""
         return self._namespace is other._namespace and self._spec is other._spec
@@ -69,6 +83,8 @@ class Definition:
 
     def is_same(self, other: Definition) -> bool:
         """Returns whether the two are certain to give the same results for the same keys."""
+        if self.owner and self._parts[0] is not other._parts[0]:
+            return False  # their classes have one name, but may have different attributes
         return self._are_same(self._parts, other._parts, _DEPTH_MAX)
 
     def _are_same(self, one: Any, other: Any, depth: int) -> bool:
@@ -98,6 +114,15 @@ class Definition:
         return tuple(value) if issubclass(type(value), tuple) else None
 
 
+def _signature(function: Any) -> inspect.Signature:
+    """Returns a signature without evaluating annotations, whose names may be undefined in Python 3.14."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
+    return inspect.signature(function)
+
+
 def _captured(cell: Any) -> Any:
     try:
         return cell.cell_contents
@@ -108,8 +133,7 @@ def _captured(cell: Any) -> Any:
 def _label(function: Any) -> str:
     """Names a function. The lines of Python's own and of Holdfast's differ between their versions."""
     name = getattr(function, "__qualname__", type(function).__qualname__)
-    if inspect.isfunction(function) and not imports.is_platform(
-        str(function.__module__), function.__code__.co_filename
-    ):
-        return f"{name}:{function.__code__.co_firstlineno}"
-    return str(name)
+    code = function.__code__ if inspect.isfunction(function) else None
+    if code is None or imports.is_platform(str(function.__module__), code.co_filename):
+        return str(name)
+    return f"{name}:{code.co_firstlineno}"

@@ -15,11 +15,14 @@ import hashlib
 import logging
 import re
 import secrets
+import weakref
 from typing import Any, Final
 
 from holdfast._shared.protocol.argument_types import invalid
+from holdfast.patterns._functions import imports
 from holdfast.patterns._functions.definitions import Definition
-from holdfast.patterns._functions.sources import NoSourceError, Sources
+from holdfast.patterns._functions.sources import NoSourceError, Sources, sources_of
+from holdfast.patterns._values.classes import module_name
 
 log = logging.getLogger("holdfast.patterns")
 
@@ -45,6 +48,7 @@ class Identity:
         self._is_named, self._was_called, self._mark = is_named, False, ""
         self._sources: list[Sources] = []
         self._longer_prefixes: tuple[bytes, ...] = ()
+        self._class_marks: weakref.WeakKeyDictionary[type, str] = weakref.WeakKeyDictionary()
 
     def mark_of(self, key: bytes) -> str:
         """Returns the mark for a key, which may also be a key of a function with a longer prefix."""
@@ -52,6 +56,32 @@ class Identity:
         if self._mark or not key.startswith(self._longer_prefixes):
             return self._mark
         return f"/{len(self._prefix)}"
+
+    def mark_of_class(self, kind: type) -> str:
+        """Returns what a method's mark gains in a subclass, whose attributes and methods may differ."""
+        if self._definition.is_defined_by(kind):
+            return ""
+        if kind not in self._class_marks:
+            self._class_marks.setdefault(kind, self._new_class_mark(kind))
+        return self._class_marks[kind]
+
+    def _new_class_mark(self, kind: type) -> str:
+        namespace = imports.namespace_of(kind.__module__)
+        name = f"{module_name(kind.__module__, namespace)}.{kind.__qualname__}"
+        outermost, *inner_names = kind.__qualname__.split(".")
+        named = namespace.get(outermost)
+        for inner_name in inner_names:
+            named = getattr(named, inner_name, None)
+        if named is not kind:
+            return _private_mark(name, "other classes may have its name", "define it at a module's top level")
+        if self._is_named:
+            return _mark(name)
+        try:
+            sources = sources_of(namespace, None)
+        except NoSourceError as error:
+            return _private_mark(name, str(error), "pass a `prefix=` to its cached methods")
+        self._sources.append(sources)
+        return _mark(name, sources.digest)
 
     def is_outdated(self) -> bool:
         """Returns whether a module now runs another text than was read, and then makes the mark random."""
@@ -68,25 +98,23 @@ class Identity:
         except NoSourceError as error:
             self._keep_private(str(error), "pass a `prefix=` of its own")
             return
-        text = " ".join([self._definition.label, *(sources.digest for sources in self._sources)])
-        self._mark = hashlib.sha256(text.encode()).hexdigest()[:MARK_DIGITS]
+        self._mark = _mark(self._definition.label, *(sources.digest for sources in self._sources))
 
     def _keep_private(self, reason: str, remedy: str) -> None:
         if not self.is_private:
-            self._mark = secrets.token_hex(MARK_DIGITS // 2)
+            self._mark = _private_mark(self._definition.name, reason, remedy)
             self.is_private = True
-            name = self._definition.name
-            _warn_once(f"{name} shares no cached values with other processes, because {reason}: {remedy}")
 
     def _may_meet(self, other: Identity) -> bool:
         return None in (self._namespace, other._namespace) or self._namespace == other._namespace
 
     def _tell_from(self, rivals: list[Identity]) -> bool:
         """Marks this function and those with its prefix. Returns False if only a random mark will do."""
-        named = [rival for rival in rivals if rival._is_named and self._is_named]
-        for each in (*named, self) if named or not self._is_named else ():
-            each._mark_by_source()
-        if named:
+        if not self._is_named:
+            self._mark_by_source()
+        elif named := [rival for rival in rivals if rival._is_named]:
+            for each in (*named, self):
+                each._mark_by_source()
             names = f"{named[0]._definition.name} and {self._definition.name}"
             loss = "so each release loads their values again"
             _warn_once(f"{names} have the same prefix, {loss}: give each a `prefix=` of its own")
@@ -111,32 +139,35 @@ class Identity:
 
 def identify(definition: Definition, client: Any, prefix: bytes, *, is_named: bool) -> Identity:
     """Registers a function, and tells it apart from the others of this process that may have its keys."""
-    new = Identity(definition, prefix, None if callable(client) else client.namespace, is_named)
-    registry = _registry_of(client)
+    namespace = None if callable(client) else client.namespace
+    new = Identity(definition, prefix, namespace, is_named)
+    # A client whose data no other client can reach has a registry of its own.
+    registry: _Registry = getattr(client, "_cached_functions", _registry)
     known = registry.setdefault(prefix, [])
     known[:] = [each for each in known if not definition.replaces(each._definition)]
-    rivals = list(filter(new._may_meet, known))
+    rivals = [each for each in known if new._may_meet(each)]
     for rival in rivals:
         if rival._is_named == is_named and definition.is_same(rival._definition):
             return rival
     if new._tell_from(rivals):
         known.append(new)
-    for other_prefix, others in list(registry.items()):
-        if other_prefix != prefix and (prefix.startswith(other_prefix) or other_prefix.startswith(prefix)):
-            for other in filter(new._may_meet, others):
-                shorter, longer = (new, other) if len(prefix) < len(other_prefix) else (other, new)
-                shorter._avoid(longer)
+    _separate_overlapping(new, registry)
     if len(registry) > _PREFIXES_MAX:
         registry.pop(next(iter(registry)), None)
     return new
 
 
-def _registry_of(client: Any) -> _Registry:
-    """Returns the functions that may use the same cluster. A fake client is a cluster of its own."""
-    if any(kind.__module__ == "holdfast.testing" for kind in type(client).__mro__):
-        own: _Registry = vars(client).setdefault("_cached_functions", {})
-        return own
-    return _registry
+def _separate_overlapping(new: Identity, registry: _Registry) -> None:
+    """Separates a function from those whose prefix begins with its own, or is the beginning of it."""
+    for prefix, others in list(registry.items()):
+        if prefix == new._prefix:
+            continue
+        if prefix.startswith(new._prefix):
+            for other in filter(new._may_meet, others):
+                new._avoid(other)
+        elif new._prefix.startswith(prefix):
+            for other in filter(new._may_meet, others):
+                other._avoid(new)
 
 
 def prefix_of(definition: Definition, given: str | bytes | None) -> str | bytes:
@@ -155,11 +186,20 @@ def prefix_of(definition: Definition, given: str | bytes | None) -> str | bytes:
     if definition.line not in lines:
         lines.append(definition.line)
     if given is None and definition.line != lines[0]:
-        remedy = f'pass prefix="{name}#{lines.index(definition.line) + 1}/", which it has had so far'
-        raise invalid(
-            "prefix", f"is needed, because the function in line {lines[0]} is also {name}: {remedy}"
-        )
+        number = lines.index(definition.line) + 1
+        reason = f"the function in line {lines[0]} is also {name}"
+        remedy = f'pass prefix="{name}#{number}/", which it has had so far'
+        raise invalid("prefix", f"is needed, because {reason}: {remedy}")
     return given or f"{name}/"
+
+
+def _mark(*texts: str) -> str:
+    return hashlib.sha256(" ".join(texts).encode()).hexdigest()[:MARK_DIGITS]
+
+
+def _private_mark(name: str, reason: str, remedy: str) -> str:
+    _warn_once(f"{name} shares no cached values with other processes, because {reason}: {remedy}")
+    return secrets.token_hex(MARK_DIGITS // 2)
 
 
 @functools.lru_cache(maxsize=1024)

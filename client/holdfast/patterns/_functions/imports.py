@@ -99,8 +99,13 @@ def is_library(name: str, path: str) -> bool:
     parts = Path(path).parts
     if is_platform(name, path) or not _INSTALLED.isdisjoint(parts):
         return True
-    depth = name.count(".") + 1 + parts[-1].startswith("__init__.")
-    return depth < len(parts) and parts[-depth] in _installed_in(parts[:-depth])
+    depth = len(name.split("."))  # how many parts of the path spell the name
+    if parts[-1].startswith("__init__."):
+        depth += 1
+    if depth >= len(parts):
+        return False
+    folder, top = parts[:-depth], parts[-depth]
+    return top in _installed_in(folder)
 
 
 @functools.lru_cache(maxsize=256)

@@ -36,18 +36,16 @@ _STARTED: Final = _process_start()
 
 
 def may_be_replaced(path: str) -> bool:
-    """Returns whether a file, or a link or folder above it, was replaced since the process began."""
-    is_file = True
+    """Returns whether a file, or a link on the way to it, has changed since the process began.
+
+    Folders do not count, because a container's file system changes them when Python adds `__pycache__`.
+    """
     while path != (folder := os.path.dirname(path)):  # noqa: PTH120 - pathlib takes several times as long
         with contextlib.suppress(OSError):  # it is inside a zip file
-            status = os.lstat(path)
-            # A new entry, such as `__pycache__`, sets both times of a folder, and a rename only one.
-            is_new_entry = stat.S_ISDIR(status.st_mode) and status.st_ctime_ns == status.st_mtime_ns
-            if status.st_ctime > _STARTED and not is_new_entry:
-                return True
-            if is_file and stat.S_ISLNK(status.st_mode):
-                return may_be_replaced(os.path.realpath(path)) or may_be_replaced(folder)
-        path, is_file = folder, False
+            for status in (os.lstat(path), os.stat(path)):  # noqa: PTH116 - a link, and its target
+                if status.st_ctime > _STARTED and not stat.S_ISDIR(status.st_mode):
+                    return True
+        path = folder
     return False
 
 
@@ -63,7 +61,7 @@ def is_source_of(source: bytes, namespace: dict[str, Any], code: CodeType | None
     for function in _functions(list(namespace.values())):
         if function.__code__.co_filename == file and function.__code__ not in compiled:
             return False
-    return all(repr(namespace[name]) == repr(value) for name, value in constants if name in namespace)
+    return all(repr(namespace.get(name, value)) == repr(value) for name, value in constants)
 
 
 @functools.lru_cache(maxsize=1)  # a script is checked for each of its cached functions
@@ -79,6 +77,8 @@ def _has_older_bytecode(spec: ModuleSpec | None) -> bool:
     It also reveals changes outside functions and constants, until another process imports the new file.
     """
     if spec is None or spec.cached is None or spec.origin is None or sys.dont_write_bytecode:
+        return False
+    if not os.access(Path(spec.cached).parent, os.W_OK):
         return False
     try:
         is_hashed, modified, size = struct.unpack_from("<III", Path(spec.cached).read_bytes(), 4)
@@ -109,15 +109,23 @@ def _functions(values: Iterable[Any], *, is_in_class: bool = False) -> Iterator[
 
 
 def _constants(tree: ast.Module) -> Iterator[tuple[str, Any]]:
-    """Yields the globals that are assigned once, to a literal that is not an empty collection."""
-    names = (node for node in ast.walk(tree) if isinstance(node, ast.Name))
-    assignments = Counter(name.id for name in names if isinstance(name.ctx, ast.Store))
+    """Yields the globals that are assigned only once, to a number, a text or a boolean.
+
+    Others may differ from the source for good reasons: a list grows, and `import *` overrides settings.
+    """
+    assignments: Counter[str] = Counter()
+    for node in ast.walk(tree):
+        match node:
+            case ast.alias(name="*"):
+                return
+            case ast.Name(id=name, ctx=ast.Store()):
+                assignments[name] += 1
+            case ast.alias():
+                assignments[node.asname or node.name] += 1
     for statement in tree.body:
         match statement:
             case (
-                ast.Assign(targets=[ast.Name(id=name)], value=expression)
-                | ast.AnnAssign(target=ast.Name(id=name), value=ast.expr() as expression)
-            ) if assignments[name] == 1:
-                with contextlib.suppress(ValueError, TypeError):
-                    if (value := ast.literal_eval(expression)) not in (None, [], {}, set()):
-                        yield name, value
+                ast.Assign(targets=[ast.Name(id=name)], value=ast.Constant(value=value))
+                | ast.AnnAssign(target=ast.Name(id=name), value=ast.Constant(value=value))
+            ) if assignments[name] == 1 and value is not None:
+                yield name, value

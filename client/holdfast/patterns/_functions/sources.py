@@ -78,7 +78,8 @@ def sources_of(namespace: dict[str, Any], code: CodeType | None) -> Sources:
     """Returns the sources of the module that has these globals and this code. Raises NoSourceError."""
     name = module_name(str(namespace.get("__name__")), namespace)
     is_installed = imports.is_library(name, str(namespace.get("__file__")))
-    application = _application(name.partition(".")[0] if is_installed else "", tuple(sys.path))
+    top = name.partition(".")[0] if is_installed else ""
+    application = _application(top, tuple(sys.path))
     return application.sources_of(name, namespace, code)
 
 
@@ -150,7 +151,8 @@ class _Application:
         self, name: str, path: str, source: bytes, spec: ModuleSpec | None, package: str | None = None
     ) -> _Module:
         text = "" if path.endswith(_NATIVE) else source.decode(errors="replace")
-        names = {name.rpartition(".")[0], *imports.imported_names(text, package or name.rpartition(".")[0])}
+        parent = name.rpartition(".")[0]
+        names = {parent, *imports.imported_names(text, package or parent)}
         for everything in [each for each in names if each.endswith(".*")]:
             names.update(self._submodules(everything.removesuffix(".*")))
         imported = frozenset(filter(None, map(self._nearest, names)))
@@ -164,7 +166,10 @@ class _Application:
 
     def _nearest(self, name: str) -> str:
         """Returns the longest start of a dotted name that is a file of the application, or an empty text."""
-        while name and not ((spec := self._spec(name)) and spec.origin):
+        while name:
+            spec = self._spec(name)
+            if spec is not None and spec.origin is not None:
+                break
             name = name.rpartition(".")[0]
         return name
 

@@ -90,7 +90,36 @@ def test_functions_with_one_prefix_share_invalidations_but_no_values(client, cap
 
     assert [second(7), first(7), second(7)] == [functions[index](7) for index in (1, 0, 1)]
     first.invalidate(7)
+    loads = second.counts["loads"]
+    assert (second(7), second.counts["loads"]) == (functions[1](7), loads + 1)
+
+
+def repository(client, table):
+    class Repository:
+        name = table
+
+        @classmethod
+        @cached(client, key=lambda _, number: number, **PATIENT)
+        def read(cls, number):
+            return cls.name
+
+    return Repository
+
+
+def test_an_inherited_method_has_values_for_each_class_although_its_key_omits_the_class(client, monkeypatch):
+    base = repository(client, "base")
+    users, orders, twin = (type(name, (base,), {}) for name in ("Users", "Orders", "Orders"))
+    users.name, orders.name, twin.name = "users", "orders", "twin"
+    for kind in (users, orders):
+        monkeypatch.setitem(globals(), kind.__name__, kind)
+
+    assert [kind.read(1) for kind in (base, users, orders, twin)] == ["base", "users", "orders", "twin"]
+    users.read.invalidate(users, 1)
     assert list(client.scan()) == []
+
+
+def test_classes_from_one_factory_share_no_values(client):
+    assert [repository(client, table).read(1) for table in ("users", "orders")] == ["users", "orders"]
 
 
 @pytest.mark.parametrize("is_late", [False, True])

@@ -129,6 +129,26 @@ def test_a_replaced_file_is_noticed_by_its_bytecode_where_no_function_or_constan
     assert call() == ("newer", False)
 
 
+@pytest.mark.parametrize(
+    "settings",
+    ["APPS = ['a']\nAPPS.append('b')\n", "sep = 1\nfrom posixpath import *\n", "os = 1\nimport os\n"],
+)
+def test_a_new_file_whose_globals_differ_from_their_first_values_is_not_taken_for_replaced(start, settings):
+    for is_hit in (False, True):
+        start({"service.py": EAGER, "db.py": settings + DB.format("payroll")})
+        assert call() == ("payroll", is_hit)
+
+
+def test_an_inherited_method_depends_on_the_source_of_the_subclass(start):
+    base = "import builtins\nfrom holdfast.patterns import cached\nclass Base:\n"
+    base += "    @cached(builtins.client, ttl=60, cache_timeout=30, key=lambda self: 1)\n"
+    base += "    def read(self): return self.name\n"
+    service = "from db import Base\nclass Users(Base): name = {!r}\nuser = Users().read"
+    for name, is_hit in (("payroll", False), ("payroll", True), ("forum", False)):
+        start({"service.py": service.format(name), "db.py": base})
+        assert call() == (name, is_hit)
+
+
 def test_a_reloaded_module_has_the_values_of_its_new_source(start):
     root = start({"service.py": SERVICE.format("", "return 1")})
     assert call() == (1, False)
