@@ -116,11 +116,17 @@ def cached(
 
 
 class _Bound(NamedTuple):
-    """The arguments of a call with their defaults. `values` has one for each parameter."""
+    """The arguments of a call with their defaults.
+
+    Attributes:
+        values: One value for each parameter.
+        left_out: The parameters that the caller has left to a wrapper, which may have defaults of its own.
+    """
 
     args: Any
     kwargs: Any
     values: Iterable[Any]
+    left_out: str = ""
 
 
 class _Calls:
@@ -139,6 +145,7 @@ class _Calls:
         self._signature, self._owner = definition.signature, definition.owner
         self._hides_async = cache._blocks and is_async(inspect.unwrap(function))
         self._checking_codec = cache._codec.storing_unless(identity.is_outdated)
+        self._is_wrapped = inspect.unwrap(function) is not function
         self._has_warned = False
         parameters = self._signature.parameters.values()
         are_positional = all(each.kind <= each.POSITIONAL_OR_KEYWORD for each in parameters)
@@ -148,10 +155,16 @@ class _Calls:
         if len(args) == self._positional_count and not kwargs:  # binding would slow every hit
             return _Bound(args, kwargs, args)
         bound = self._signature.bind(*args, **kwargs)
+        left_out = self._left_out(bound) if self._is_wrapped else ""
         bound.apply_defaults()
         if self._key is not None or self.cache._settings.tags is not None:
             args, kwargs = bound.args, bound.kwargs
-        return _Bound(args, kwargs, bound.arguments.values())
+        return _Bound(args, kwargs, bound.arguments.values(), left_out)
+
+    def _left_out(self, bound: inspect.BoundArguments) -> str:
+        parameters = self._signature.parameters.values()
+        optional = (each.name for each in parameters if each.default is not each.empty)
+        return "".join(f"-{name}" for name in optional if name not in bound.arguments)
 
     def _name(self, call: _Bound) -> Key:
         return arguments.key_of(call.values) if self._key is None else self._key(*call.args, **call.kwargs)
@@ -165,6 +178,7 @@ class _Calls:
         mark = self._identity.mark_of(key)
         if self._key is None:
             shape = shapes.shape_of(call.values)
+            mark += call.left_out
         else:
             shape = shapes.shape_of_key(name, call.values, is_shared=not mark)
         if self._owner:

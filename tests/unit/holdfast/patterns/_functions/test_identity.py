@@ -48,6 +48,21 @@ def times(factor):
     return functools.wraps(difference)(lambda *numbers: factor * difference(*numbers))
 
 
+def greeting(name, language="en"):
+    return f"{language}: {name}"
+
+
+def test_an_argument_that_is_left_to_a_wrapper_differs_from_the_default_behind_it(client):
+    @cached(client, **BARE)
+    @functools.wraps(greeting)
+    def in_german(name, language="de"):
+        return greeting(name, language)
+
+    assert [in_german("Ann"), in_german("Ann")] == ["de: Ann"] * 2
+    assert in_german.counts["loads"] == 1
+    assert in_german("Ann", "en") == "en: Ann"
+
+
 def test_one_function_with_other_decorators_keys_or_serializers_is_another_function(client):
     assert [cached(client, **BARE)(times(factor))(5, 3) for factor in (2, 3, 2)] == [4, 6, 4]
 
