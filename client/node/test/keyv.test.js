@@ -15,7 +15,6 @@ async function startStore(context, { keyv, writeBehind, confirmInvalidations, ..
     ttlMs: 60_000,
     writeBehind,
     confirmInvalidations,
-    guardLoads: false,
   });
   const answer = async (result) => {
     const frame = await node.frames.take();
@@ -136,8 +135,9 @@ test("a delete waits for the end of a short outage", async (context) => {
 
 test("a TTL may be text, and 0 or none means no expiry except for a loaded value", async (context) => {
   const { keyv, store, stored } = await startKeyv(context);
-  await keyv.get("loaded");
-  for (const [key, ttl] of Object.entries({ loaded: undefined, zero: 0, none: undefined, text: "5000", part: 99.5 })) {
+  await createCache({ stores: [keyv] }).wrap("loaded", () => 1);
+  await keyv.get("zero");
+  for (const [key, ttl] of Object.entries({ zero: 0, none: undefined, text: "5000", part: 99.5 })) {
     await keyv.set(key, 1, ttl);
   }
   await store.wrap("wrapped", () => 1, 0);

@@ -26,7 +26,7 @@ export type Decode<Value> = (data: Buffer, ttlMs: number) => Value;
 export interface Observer {
   onHit(stored: Result): void;
   /** stored: undefined if the cache is bypassed. */
-  onMiss(stored: Result | undefined): Promise<void>;
+  onMiss(stored: Result | undefined): void;
 }
 
 interface Reader<Value> {
@@ -62,7 +62,7 @@ export class Reads {
     const onMiss = async (_: Lookup, stored: Result | undefined) => {
       // A key that is cached as absent has no queued change.
       if (this.scope.hasWriteBehind(key) && !stored?.value?.equals(ABSENT)) await this.waitForRow(key);
-      await observer?.onMiss(stored);
+      observer?.onMiss(stored);
       return undefined;
     };
     return this.read(key, { decode, onMiss, onHit: observer?.onHit, trustsAbsent: false, takesAbsence: false });

@@ -2,39 +2,37 @@
 import { EventEmitter } from "node:events";
 import * as check from "../arguments";
 import { type CacheParts, partsOf } from "../caching/cache";
-import { Copies } from "../caching/copies";
+import { Copies, type Copy } from "../caching/copies";
 import { isReserved } from "../caching/markers";
+import type { Observer } from "../caching/reads";
 import { PREFIX_BYTES_MAX } from "../caching/scope";
 import type { Holdfast } from "../client";
 import { InvalidationPendingError } from "../errors";
 import { loggedKey } from "../logging";
 import type { CacheKey, CacheOptions, Loader } from "../types";
+import type { Result } from "../wire/frames";
 import type { Binary } from "../wire/protobuf";
+import { findCaller, isInBundle } from "./callers";
 import { belongsTo, codecOf, fromEnvelope, type Owners, ownerMark, toEnvelope } from "./values";
 
 /** Keyv 5 has this namespace by default, and NestJS and Keyv 6 have none. All of them get the same keys. */
 const DEFAULT_NAMESPACE = "keyv";
 /** Keyv 5 uses a store's iterator only if its URL has the name of a store that it knows. */
 const ITERABLE_URL = "holdfast, which can be iterated like etcd";
-/** Lets a hit count as due for a refresh although cache-manager looks at it a little later. */
-const REFRESH_SLACK_MS = 100;
 /** They follow the namespace in the names of owners: see `#placeOf`. */
 const ALIAS = "\0alias";
 const BARE = "\0bare";
-
-const OWN_OPTIONS = { confirmInvalidations: check.flag, guardLoads: check.flag, refreshThreshold: check.atLeast(0) };
+const BUNDLE_WARNING =
+  "Keyv is bundled, so a delete may lose to a running load of cache-manager or NestJS: mark keyv, cache-manager and" +
+  " @nestjs/cache-manager as external, or load with store.wrap";
 
 export type KeyvHoldfastOptions = Omit<Omit<CacheOptions, "ttlMs"> & OwnOptions, "codec">;
 
 type OwnOptions = {
-  /** The TTL of a loaded value that is given none: that of `wrap`, or of a `set` after a miss. Default: no expiry. */
+  /** The TTL of a loaded value that is given none: that of this store's or cache-manager's `wrap`. Default: no expiry. */
   ttlMs?: number;
   /** False lets `delete` and `clear` return in an outage, while their retries are still pending. Default: true. */
   confirmInvalidations?: boolean;
-  /** False lets every `set` store its value, even if the key was deleted after a `get` had missed it. Default: true. */
-  guardLoads?: boolean;
-  /** The highest `refreshThreshold` that cache-manager is given, so that a delete also wins over a refresh. */
-  refreshThreshold?: number;
 };
 
 /** Where a key of Keyv is stored. */
@@ -47,27 +45,28 @@ interface Place {
   readonly isAlias: boolean;
 }
 
-/** A `delete` or `clear` wins over a running load, in any process. Each Keyv needs a store of its own. */
+/** A `delete` or `clear` wins over the load of a `wrap`, in any process. Each Keyv needs a store of its own. */
 export class KeyvHoldfast extends EventEmitter {
   /** The types of Keyv 5 demand it. */
   readonly opts = {};
   readonly #parts: CacheParts;
   readonly #copies: Copies;
-  readonly #options: check.Checked<typeof OWN_OPTIONS>;
+  readonly #confirmsInvalidations: boolean;
   #namespace: string | undefined;
   /** How many instances of Keyv 6 have taken this store. */
   #keyv6Count = 0;
   /** Whether Keyv 5 has passed a key without its namespace, as it does with `useKeyPrefix: false`. */
   #getsBareKeys = false;
+  #hasMissed = false;
 
   constructor(client: Holdfast, options: KeyvHoldfastOptions) {
     super();
     if (typeof client?.cache !== "function") check.invalid("client", "must be the result of connect()");
     if ("codec" in Object(options)) check.invalid("codec", "is not an option of a Keyv store: use client.cache");
-    const { confirmInvalidations, guardLoads, refreshThreshold, ttlMs = check.TTL_MS_MAX, ...rest } = Object(options);
-    this.#options = check.options({ confirmInvalidations, guardLoads, refreshThreshold }, OWN_OPTIONS);
+    const { confirmInvalidations = true, ttlMs = check.TTL_MS_MAX, ...rest } = Object(options);
+    this.#confirmsInvalidations = check.flag(confirmInvalidations, "confirmInvalidations");
     this.#parts = partsOf(client.cache({ ...rest, ttlMs }));
-    this.#copies = new Copies(this.#parts, refreshThreshold ? refreshThreshold + REFRESH_SLACK_MS : 0);
+    this.#copies = new Copies(this.#parts);
     Object.assign(this.opts, { dialect: "holdfast", url: ITERABLE_URL });
   }
 
@@ -110,21 +109,42 @@ export class KeyvHoldfast extends EventEmitter {
   }
 
   async get(key: string): Promise<string | undefined> {
-    return this.#logged(() => this.#read(key, this.#options.guardLoads === false ? this.#parts.reads : this.#copies));
+    try {
+      const place = this.#placeOf(key);
+      let missed: Result | undefined;
+      const envelope = await this.#read(place, {
+        onHit: (stored) => this.#copies.noteHit(place.key, stored),
+        onMiss: (stored) => {
+          missed = stored;
+        },
+      });
+      if (envelope !== undefined) return envelope;
+      if (!this.#hasMissed && isInBundle()) this.#parts.scope.warnOnce("bundle", BUNDLE_WARNING);
+      this.#hasMissed = true;
+      if (findCaller() !== "program") await this.#copies.beginLoad(place.key, missed);
+      return undefined;
+    } catch (error) {
+      this.#logFailure(error);
+      throw error;
+    }
   }
 
-  /** Returns whether the value was stored. If it was not, the key's old value is invalidated. */
+  /** Returns whether the value was stored. If it was not, the key is invalidated, or has changed during a load. */
   async set(key: string, envelope: string, ttl?: number): Promise<boolean> {
-    const store = () => {
+    try {
       const place = this.#placeOf(key);
-      return this.#copies.set(place.key, (isLoaded) => {
-        const json = fromEnvelope(check.anyText(envelope, "value"), place.owners, this.#isInKeyv6);
-        const ttlMs = readTtl(ttl) ?? this.#defaultTtlMs(isLoaded);
-        if (!isLoaded) this.#warnOfWriteBehind(place.key);
-        return json === undefined || expiresTooSoon(ttlMs) ? undefined : { json, ttlMs };
-      });
-    };
-    return this.#logged(() => this.#unconfirmed(store()));
+      let caller = findCaller();
+      if (caller === "program" && this.#copies.isLoading(place.key)) {
+        // The interceptor calls the public `set` of cache-manager, whose caller is listed only a microtask later.
+        await undefined;
+        if (findCaller() === "interceptor") caller = "interceptor";
+      }
+      const prepare = (isLoaded: boolean) => this.#copyOf(place, envelope, ttl, isLoaded);
+      return await this.#unconfirmed(this.#copies.set(place.key, caller, prepare));
+    } catch (error) {
+      this.#logFailure(error);
+      throw error;
+    }
   }
 
   /** Returns whether the key existed, or true if that is lost with the first attempt. It never deletes a row. */
@@ -169,7 +189,7 @@ export class KeyvHoldfast extends EventEmitter {
   // Keyv 6 leaves the namespace to a store only if it has the following methods. Their calls share frames anyway.
 
   async has(key: string): Promise<boolean> {
-    return (await this.#logged(() => this.#read(key, this.#parts.reads))) !== undefined;
+    return (await this.#logged(() => this.#read(this.#placeOf(key)))) !== undefined;
   }
 
   async hasMany(keys: string[]): Promise<boolean[]> {
@@ -226,9 +246,17 @@ export class KeyvHoldfast extends EventEmitter {
     return this.#parts.scope.cluster.invalidations.track(write);
   }
 
-  #read(key: string, source: Pick<Copies, "get">): Promise<string | undefined> {
-    const place = this.#placeOf(key);
-    return source.get(place.key, (data, ttlMs) => toEnvelope(data, ttlMs, place.owners, this.#isInKeyv6));
+  #read({ key, owners }: Place, observer?: Observer): Promise<string | undefined> {
+    const decode = (data: Buffer, ttlMs: number) => toEnvelope(data, ttlMs, owners, this.#isInKeyv6);
+    return this.#parts.reads.get(key, decode, observer);
+  }
+
+  /** Returns undefined if the key must be deleted instead. */
+  #copyOf(place: Place, envelope: string, ttl: unknown, isLoaded: boolean): Copy | undefined {
+    const json = fromEnvelope(check.anyText(envelope, "value"), place.owners, this.#isInKeyv6);
+    const ttlMs = readTtl(ttl) ?? this.#defaultTtlMs(isLoaded);
+    if (!isLoaded) this.#warnOfWriteBehind(place.key);
+    return json === undefined || expiresTooSoon(ttlMs) ? undefined : { json, ttlMs };
   }
 
   /** Returns the key and value as Keyv has passed them, or undefined if it is a marker or another's value. */
@@ -266,12 +294,12 @@ export class KeyvHoldfast extends EventEmitter {
   /** Waits for the retries of an invalidation that is pending, and throws if they are not confirmed in time. */
   async #confirmed<Value>(name: Binary, invalidation: Promise<Value>): Promise<Value | boolean> {
     const { scope } = this.#parts;
-    const { confirmInvalidations = true } = this.#options;
     try {
-      return await (confirmInvalidations ? scope.cluster.invalidations.confirm(name, invalidation) : invalidation);
+      if (!this.#confirmsInvalidations) return await invalidation;
+      return await scope.cluster.invalidations.confirm(name, invalidation);
     } catch (error) {
       if (!(error instanceof InvalidationPendingError)) throw error;
-      if (!confirmInvalidations) return false;
+      if (!this.#confirmsInvalidations) return false;
       const remedy =
         "give Keyv 5 throwOnErrors: true to see that, or the store confirmInvalidations: false to accept it";
       scope.warnOnce("delete", `the delete of ${loggedKey(name, scope.label)} is not confirmed yet: ${remedy}`);
@@ -279,14 +307,18 @@ export class KeyvHoldfast extends EventEmitter {
     }
   }
 
-  /** Keyv and cache-manager swallow most errors, so they are logged here. */
   async #logged<Value>(call: () => Promise<Value>): Promise<Value> {
     try {
       return await call();
     } catch (error) {
-      this.#parts.scope.warn(`a call of Keyv has failed: ${(error as Error).message}`);
+      this.#logFailure(error);
       throw error;
     }
+  }
+
+  /** Keyv and cache-manager swallow most errors. */
+  #logFailure(error: unknown): void {
+    this.#parts.scope.warn(`a call of Keyv has failed: ${(error as Error).message}`);
   }
 }
 
