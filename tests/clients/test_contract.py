@@ -306,7 +306,7 @@ def test_a_caller_that_hangs_up_leaves_no_claim(name, connect, cluster):
 
 @pytest.mark.parametrize("path", [*ALL_SUBJECTS, *(f"plain {name}" for name in SUBJECTS if name in ADAPTERS)])
 def test_an_invalidation_wins_over_a_running_load(path, connect, database):
-    """The plain paths are Keyv's `get` followed by `set`, and Spring's `@Cacheable` without `sync`."""
+    """The plain paths are cache-manager's `wrap`, and Spring's `@Cacheable` without `sync`."""
     options = {"is_plain": True} if path.startswith("plain") else {}
     reader, writer = (connect(path.split()[-1]).before(database, **options) for _ in range(2))
     database.rows = {"alone": 1, "joined": 1}

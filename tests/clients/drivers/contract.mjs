@@ -1,5 +1,6 @@
 // The Node.js driver's part for the contract of caches: see ../README.md.
 import { isDeepStrictEqual } from "node:util";
+import { createCache } from "cache-manager";
 import { KeyvHoldfast } from "holdfast-client/keyv";
 import { Keyv } from "keyv";
 
@@ -28,19 +29,14 @@ const TYPES = {
   profile: [toProfile, ({ id, born }) => typeof id === "bigint" && born instanceof Date],
 };
 
-/** The store under a real Keyv, with the methods of a cache. `isPlain` reads as the `wrap` of cache-manager does. */
+/** The store under a real Keyv, with the methods of a cache. `isPlain` reads through the `wrap` of cache-manager. */
 export function keyvCache(client, { isPlain, ...options }) {
   const store = new KeyvHoldfast(client, options);
   const keyv = new Keyv({ store, throwOnErrors: true });
-  const getThenSet = async (key, loader) => {
-    const found = await keyv.get(key);
-    if (found !== undefined) return found;
-    const loaded = await loader();
-    await keyv.set(key, loaded);
-    return loaded;
-  };
+  // Each call has a manager of its own, because a manager lets later callers join a running load.
+  const wrapper = () => (isPlain ? createCache({ stores: [keyv] }) : store);
   return {
-    getOrLoad: isPlain ? getThenSet : (key, loader) => store.wrap(key, loader),
+    getOrLoad: (key, loader) => wrapper().wrap(key, loader),
     set: async (key, value) => void (await keyv.set(key, value)),
     invalidate: async (key) => void (await keyv.delete(key)),
     invalidateAll: () => keyv.clear(),

@@ -26,8 +26,9 @@ def install(home: Path) -> Installed:
     package = build(ROOT, checkout, "--ignore-scripts")  # `npm pack` compiles it
     (home / "package.json").write_text("{}")
     run(*NPM, "pack", package, cwd=home)
-    keyv = json.loads((package / "package.json").read_text())["devDependencies"]["keyv"]
-    run(*NPM, "install", *home.glob("holdfast-client-*.tgz"), f"keyv@{keyv}", cwd=home)
+    versions = json.loads((package / "package.json").read_text())["devDependencies"]
+    frameworks = [f"{name}@{versions[name]}" for name in ("keyv", "cache-manager")]
+    run(*NPM, "install", *home.glob("holdfast-client-*.tgz"), *frameworks, cwd=home)
     (home / "first.mjs").write_text(readme_program(package / "README.md", "js"))
     shutil.rmtree(checkout)  # the project must not need it
     for source in DRIVERS.glob("*.mjs"):
