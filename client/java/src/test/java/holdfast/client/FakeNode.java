@@ -70,6 +70,8 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
         }
     }
 
+    private record WriteId(ByteString session, long sequence) {}
+
     private record Write(ByteString bytes, Result result) {}
 
     /** Logs a stack trace when a client speaks TLS to this node. The field keeps the logger, and so its level. */
@@ -108,7 +110,7 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
     private final List<Arrival> arrivals = new ArrayList<>();
     private final List<Runnable> held = new ArrayList<>();
     private final Map<ByteString, Result> stored = new HashMap<>();
-    private final Map<Long, Write> writes = new HashMap<>();
+    private final Map<WriteId, Write> writes = new HashMap<>();
     private long revision;
 
     public FakeNode() throws IOException {
@@ -178,11 +180,13 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
     public StreamObserver<StreamRequest> stream(StreamObserver<StreamResponse> responses) {
         ((ServerCallStreamObserver<?>) responses).setOnCancelHandler(() -> {});
         return new StreamObserver<>() {
+            private ByteString session;
             private boolean isBroken;
 
             @Override
             public void onNext(StreamRequest frame) {
-                isBroken = isBroken || !take(frame, responses);
+                if (frame.hasHello()) session = frame.getHello().getSession();
+                isBroken = isBroken || !take(session, frame, responses);
             }
 
             @Override
@@ -202,7 +206,7 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
                 .build();
         arrivals.add(new Arrival(operation, StreamRequest.getDefaultInstance()));
         responses.onNext(IncrementResponse.newBuilder()
-                .setNumber(write(operation).getNumber())
+                .setNumber(write(ByteString.EMPTY, operation).getNumber())
                 .build());
         responses.onCompleted();
     }
@@ -274,7 +278,8 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
     }
 
     /** False: it has broken the stream. */
-    private synchronized boolean take(StreamRequest frame, StreamObserver<StreamResponse> responses) {
+    private synchronized boolean take(
+            ByteString session, StreamRequest frame, StreamObserver<StreamResponse> responses) {
         if (frame.hasHello()) responses.onNext(welcome());
         if (frame.getPing())
             responses.onNext(StreamResponse.newBuilder().setPong(true).build());
@@ -283,8 +288,8 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
             arrivals.add(arrival);
             notifyAll();
             switch (fate.apply(arrival)) {
-                case SERVE -> responses.onNext(serve(arrival));
-                case HOLD -> held.add(() -> responses.onNext(serve(arrival)));
+                case SERVE -> responses.onNext(serve(session, arrival));
+                case HOLD -> held.add(() -> responses.onNext(serve(session, arrival)));
                 case REFUSE_AS_BUSY -> responses.onNext(refusal(operation, Reason.REASON_BUSY));
                 case REFUSE_WITHOUT_QUORUM -> responses.onNext(refusal(operation, Reason.REASON_NO_QUORUM));
                 case IGNORE -> {}
@@ -295,7 +300,7 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
                     responses.onNext(response.build());
                 }
                 case SERVE_AND_BREAK_STREAM -> {
-                    serve(arrival);
+                    serve(session, arrival);
                     responses.onError(Status.UNAVAILABLE.asException());
                     return false;
                 }
@@ -317,31 +322,32 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
         return response.build();
     }
 
-    private StreamResponse serve(Arrival arrival) {
+    private StreamResponse serve(ByteString session, Arrival arrival) {
         var operation = arrival.operation();
         var token = tokenOf(operation.getKey());
         var level = operation.getGet().getLevel();
         boolean isBehind = arrival.frame().getToken().getEntriesList().stream()
                 .anyMatch(entry -> entry.getGroup() == token.getGroup() && entry.getIndex() > revision);
         if (level == Level.LEVEL_SESSION && isBehind) return refusal(operation, Reason.REASON_LAGGING);
-        var result = resultOf(operation);
+        var result = resultOf(session, operation);
         var answers = Answers.newBuilder().setNode(1).setLeader(1).setLevel(level);
         answers.setToken(tokenOf(operation.getKey()));
         answers.addResults(result.toBuilder().setSequence(operation.getSequence()));
         return StreamResponse.newBuilder().addAnswers(answers).build();
     }
 
-    private Result resultOf(Operation operation) {
+    private Result resultOf(ByteString session, Operation operation) {
         if (operation.hasGet()) return stored.getOrDefault(operation.getKey(), Result.getDefaultInstance());
-        if (!operation.hasGetDevice()) return write(operation);
+        if (!operation.hasGetDevice()) return write(session, operation);
         var found = Result.newBuilder();
         found.getGetDeviceBuilder().getDocumentBuilder().setVersion(1);
         return found.build();
     }
 
-    private Result write(Operation operation) {
+    private Result write(ByteString session, Operation operation) {
+        var id = new WriteId(session, operation.getSequence());
         var bytes = comparedBytes(operation);
-        var earlier = writes.get(operation.getSequence());
+        var earlier = writes.get(id);
         if (earlier != null) {
             if (earlier.bytes().equals(bytes)) return earlier.result();
             var reused = Failures.unknown(Reason.REASON_SEQUENCE_REUSED, "other bytes");
@@ -363,7 +369,7 @@ public final class FakeNode extends CacheGrpc.CacheImplBase implements AutoClose
                 .build();
         if (operation.hasDelete()) stored.remove(operation.getKey());
         else stored.put(operation.getKey(), result);
-        writes.put(operation.getSequence(), new Write(bytes, result));
+        writes.put(id, new Write(bytes, result));
         return result;
     }
 
