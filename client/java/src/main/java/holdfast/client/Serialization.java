@@ -20,6 +20,7 @@ import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 import java.util.SortedMap;
 import java.util.SortedSet;
@@ -40,9 +41,20 @@ final class Serialization {
             ObjectInputFilter.Config.createFilter("maxdepth=500;maxarray=" + 2 * Operations.VALUE_BYTES_MAX);
     private static final String ANY_TYPE = Object.class.getTypeName();
 
+    /** Stands for an Optional, which is not Serializable. Stored values have its name. */
+    private record StoredOptional(Object value) implements Serializable {
+        private Object readResolve() {
+            return Optional.ofNullable(value);
+        }
+    }
+
     final ValueClasses named = new ValueClasses();
 
     private final Map<String, Class<?>> written = new ConcurrentHashMap<>();
+
+    Serialization() {
+        named.add(StoredOptional.class);
+    }
 
     /**
      * Writes the name of the declared type, and then the value.
@@ -135,6 +147,7 @@ final class Serialization {
         /** Hibernate's collections would bring their snapshots and the state of their session along. */
         @Override
         protected Object replaceObject(Object part) throws NotSerializableException {
+            if (part instanceof Optional<?> optional) return new StoredOptional(optional.orElse(null));
             if (!CollectionKinds.isOfHibernate(part)) return part;
             if (CollectionKinds.isLazy(part)) throw new NotSerializableException("a lazy association is not loaded");
             if (part instanceof SortedSet<?> set) return new TreeSet<>(set);
