@@ -75,8 +75,8 @@ public final class CacheBuilder {
     }
 
     /**
-     * Makes the first calls of an outage wait for the client's timeout, which covers a leader election, before the cache
-     * is bypassed. This is for values that no loader can restore: see {@link LoadingCache#prepareOverwrite}.
+     * Makes {@link LoadingCache#peek} and the overwrites wait for the client's timeout at the start of an outage, which
+     * covers a leader election. This is for values that no loader can restore. Reads with a loader never wait.
      */
     public CacheBuilder awaitElections() {
         awaitsElections = true;

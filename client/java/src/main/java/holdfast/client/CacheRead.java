@@ -20,6 +20,8 @@ final class CacheRead<V> {
     final long beganNanos = System.nanoTime();
 
     Outcome outcome = Outcome.ERROR;
+    /** Whether its caller can load the value, and so need not wait for an election. */
+    boolean hasLoader = true;
     /** Null until the read has a result. */
     Optional<V> value;
     /** The stored form of that result, or null if it has none. */

@@ -39,7 +39,7 @@ final class CacheStore {
     final CacheTelemetry telemetry;
 
     private final Pipeline pipeline;
-    /** Whether the latest call has met an outage. */
+    /** Whether a call has waited for an election in vain, and none has succeeded since. */
     private volatile boolean isInOutage;
 
     CacheStore(Caller caller, CacheSettings settings, CacheTelemetry telemetry) {
@@ -71,11 +71,8 @@ final class CacheStore {
 
     /** Tries the near cache and a plain get. If neither has a hit, it runs {@code onMiss}. */
     void find(CacheRead<?> read, Runnable onMiss) {
-        // A loader would store the staleness of what it reads for a whole TTL.
-        boolean mayBeStale = !Loads.isInsideLoader() && OpenTickets.areOlderThan(settings.maxStalenessMs());
-        var get = Operations.RAW.get(read.key, mayBeStale ? settings.read() : Options.LINEARIZABLE);
-        get.showsMarkers = true;
-        if (!pipeline.invalidations.covers(read.key) && pipeline.near.answer(get) && read.takeIfHit(get.result)) {
+        var get = plainGet(read.key, mayBeStale());
+        if (isAnsweredFromMemory(get) && read.takeIfHit(get.result)) {
             telemetry.count(read);
             return;
         }
@@ -92,6 +89,26 @@ final class CacheStore {
             if (read.outcome != Outcome.BYPASS) read.outcome = Outcome.MISS;
             onMiss.run();
         });
+    }
+
+    /** Whether this thread may read from the near cache. A loader would store that staleness for a whole TTL. */
+    boolean mayBeStale() {
+        return !Loads.isInsideLoader() && OpenTickets.areOlderThan(settings.maxStalenessMs());
+    }
+
+    boolean hasHitInMemory(ByteString key) {
+        var get = plainGet(key, mayBeStale());
+        return isAnsweredFromMemory(get) && Markers.holdsResult(get.result);
+    }
+
+    private OperationCall plainGet(ByteString key, boolean mayBeStale) {
+        var get = Operations.RAW.get(key, mayBeStale ? settings.read() : Options.LINEARIZABLE);
+        get.showsMarkers = true;
+        return get;
+    }
+
+    private boolean isAnsweredFromMemory(OperationCall get) {
+        return !pipeline.invalidations.covers(get.key) && pipeline.near.answer(get);
     }
 
     /** Calls Load until the read has a result, or its caller must load the row, with a ticket or without. */
@@ -142,19 +159,24 @@ final class CacheStore {
 
     /** Returns the failure, or null. */
     Types.Error attempt(Call<?> call) {
-        call.usesBreaker = usesBreaker();
+        call.usesBreaker = !awaitsElection();
         var failure = caller.detach(call).join();
-        noteOutage(failure != null && Failures.isOutage(failure));
+        if (failure != null && Failures.isOutage(failure)) noteOutage(call);
+        else noteAnswer();
         return failure;
     }
 
-    /** Without the breaker, a call waits for the whole timeout. */
-    private boolean usesBreaker() {
-        return !settings.awaitsElections() || isInOutage;
+    /** Whether a call for a value that no loader can restore goes without the breaker, and so has the whole timeout. */
+    private boolean awaitsElection() {
+        return settings.awaitsElections() && !isInOutage;
     }
 
-    private void noteOutage(boolean isDown) {
-        if (isInOutage != isDown) isInOutage = isDown; // Hits of many threads should only read the field.
+    private void noteOutage(Call<?> failed) {
+        if (!failed.usesBreaker) isInOutage = true;
+    }
+
+    private void noteAnswer() {
+        if (isInOutage) isInOutage = false; // Hits of many threads should only read the field.
     }
 
     void giveUp(ByteString key, String ticket) {
@@ -162,7 +184,7 @@ final class CacheStore {
     }
 
     private boolean send(LoadCalls.Fill fill) {
-        fill.usesBreaker = usesBreaker();
+        fill.usesBreaker = true;
         var isStored = caller.detach(fill).thenApply(failure -> {
             if (failure != null && !Failures.mayPass(failure))
                 telemetry.warn("a value is not cached: " + failure.getMessage());
@@ -181,23 +203,23 @@ final class CacheStore {
             caller.callCluster(call);
             return true;
         }
-        if (isPending || read.outcome == Outcome.BYPASS || !callUnlessDown(call)) {
+        if (isPending || read.outcome == Outcome.BYPASS || !callUnlessDown(read, call)) {
             read.outcome = Outcome.BYPASS;
             return false;
         }
         return true;
     }
 
-    private boolean callUnlessDown(Call<?> call) {
-        call.usesBreaker = usesBreaker();
+    private boolean callUnlessDown(CacheRead<?> read, Call<?> call) {
+        call.usesBreaker = read.hasLoader || !awaitsElection();
         try {
             caller.callCluster(call);
-            noteOutage(false);
+            noteAnswer();
             return true;
         } catch (HoldfastException error) {
             if (!Failures.isOutage(error.details()) || Pipeline.cancellation() != null || pipeline.isClosed())
                 throw error;
-            noteOutage(true);
+            noteOutage(call);
             telemetry.warn("reads bypass the cache: " + error.details().getMessage());
             return false;
         }

@@ -8,6 +8,7 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.Executor;
 import java.util.function.BooleanSupplier;
 
 /**
@@ -76,6 +77,7 @@ public final class LoadingCache<V> {
      */
     public Optional<Lookup<V>> peek(String key) {
         var read = new CacheRead<>(wholeKey(key), codec);
+        read.hasLoader = false;
         store.find(read, () -> {
             if (read.found != null && Markers.holdsResult(read.found))
                 read.take(Markers.resultIn(read.found.getValue()));
@@ -84,6 +86,20 @@ public final class LoadingCache<V> {
         if (read.outcome == CacheRead.Outcome.BYPASS) return Optional.empty();
         OpenTickets.open(read.key);
         return Optional.of(new Lookup<>(false, Optional.empty(), Optional.empty()));
+    }
+
+    /** Whether the near cache would answer this thread's read of the key now, so that it would not block. */
+    public boolean hasHitInMemory(String key) {
+        return store.hasHitInMemory(wholeKey(key));
+    }
+
+    /** Wraps an executor to which this thread hands a read, so that the read is no staler there than it may be here. */
+    public Executor forReadsOfThisThread(Executor other) {
+        if (store.mayBeStale()) return other;
+        return read -> other.execute(() -> {
+            OpenTickets.open(store.settings.prefix());
+            read.run();
+        });
     }
 
     /**

@@ -2,11 +2,12 @@ package holdfast.spring;
 
 import java.lang.reflect.Method;
 import java.lang.reflect.Proxy;
-import java.util.HashSet;
 import java.util.List;
 import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import org.springframework.aop.framework.autoproxy.AutoProxyUtils;
 import org.springframework.beans.BeansException;
-import org.springframework.beans.factory.ListableBeanFactory;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.cache.annotation.AnnotationCacheOperationSource;
 import org.springframework.cache.interceptor.AbstractCacheInvoker;
 import org.springframework.cache.interceptor.CacheOperation;
@@ -21,10 +22,10 @@ final class AnnotatedMethods {
 
     private static final String INTERCEPTORS = AbstractCacheInvoker.class.getPackageName();
 
-    private final ListableBeanFactory beans;
-    private final Set<Class<?>> visited = new HashSet<>();
+    private final ConfigurableListableBeanFactory beans;
+    private final Set<Class<?>> visited = ConcurrentHashMap.newKeySet();
 
-    AnnotatedMethods(ListableBeanFactory beans) {
+    AnnotatedMethods(ConfigurableListableBeanFactory beans) {
         this.beans = beans;
     }
 
@@ -40,8 +41,7 @@ final class AnnotatedMethods {
     void visitNew(Visitor visitor) {
         for (var name : beans.getBeanNamesForType(Object.class, true, false)) {
             try {
-                var type = beans.getType(name, false);
-                if (type != null) classesOf(type).forEach(each -> visit(each, visitor));
+                classesOf(name).forEach(each -> visit(each, visitor));
             } catch (BeansException | IllegalStateException | TypeNotPresentException | LinkageError unusable) {
                 // Spring reports this itself if the bean is ever used.
                 System.getLogger("holdfast").log(System.Logger.Level.DEBUG, "The bean " + name + " is skipped.");
@@ -49,12 +49,16 @@ final class AnnotatedMethods {
         }
     }
 
-    private static List<Class<?>> classesOf(Class<?> type) {
-        return Proxy.isProxyClass(type) ? List.of(type.getInterfaces()) : List.of(ClassUtils.getUserClass(type));
+    private List<Class<?>> classesOf(String bean) {
+        var type = beans.getType(bean, false);
+        if (type == null) return List.of();
+        if (!Proxy.isProxyClass(type)) return List.of(ClassUtils.getUserClass(type));
+        var target = AutoProxyUtils.determineTargetClass(beans, bean);
+        return target == null || Proxy.isProxyClass(target) ? List.of(type.getInterfaces()) : List.of(target);
     }
 
     private void visit(Class<?> type, Visitor visitor) {
-        if (!visited.add(type)) return;
+        if (visited.contains(type)) return;
         var source = new AnnotationCacheOperationSource(false);
         var methods = type.isInterface()
                 ? type.getMethods()
@@ -63,5 +67,6 @@ final class AnnotatedMethods {
             var operations = source.getCacheOperations(method, type);
             if (operations != null) operations.forEach(operation -> visitor.visit(operation, method, type));
         }
+        visited.add(type); // Only now may another thread skip it.
     }
 }

@@ -17,6 +17,7 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
+import java.util.Spliterator;
 import java.util.UUID;
 import org.springframework.cache.interceptor.SimpleKey;
 import org.springframework.util.ObjectUtils;
@@ -98,11 +99,11 @@ final class CacheKeys {
         if (key instanceof List<?> list) return joined("[", parts(list, depth), "]", 0);
         if (type.isArray())
             return joined("[", parts(Arrays.asList(ObjectUtils.toObjectArray(key)), depth), "]", kindOf(key));
-        if (key instanceof Set<?> set) return joined("{", sorted(parts(set, depth)), "}", 0);
+        if (key instanceof Set<?> set) return ofSet("{", parts(set, depth), set);
         if (key instanceof Record || !type.getName().startsWith("java.") && !(key instanceof Map))
             return joined("{" + type.getName() + ":", parts(KeyFields.valuesOf(key), depth), "}", 0);
         if (key instanceof Map<?, ?> map && !(key instanceof IdentityHashMap))
-            return joined("{java.util.Map:", sorted(entries(map, depth)), "}", 0);
+            return ofSet("{java.util.Map:", entries(map, depth), map.keySet());
         if (key instanceof Optional<?> optional)
             return joined("{java.util.Optional:", parts(optional.stream().toList(), depth), "}", 0);
         if (key instanceof Date date)
@@ -129,9 +130,13 @@ final class CacheKeys {
         return entries;
     }
 
-    private static List<CacheKey> sorted(List<CacheKey> parts) {
-        parts.sort(ORDER);
-        return parts;
+    /** Equal sets have one text, so that they evict each other. If a set has an order, its kind tells that. */
+    private static CacheKey ofSet(String opener, List<CacheKey> parts, Set<?> set) {
+        var sorted = new ArrayList<>(parts);
+        sorted.sort(ORDER);
+        boolean hasOwnOrder = !sorted.equals(parts) && set.spliterator().hasCharacteristics(Spliterator.ORDERED);
+        int kind = hasOwnOrder ? joined(opener, parts, "}", 0).text().hashCode() : 0;
+        return joined(opener, sorted, "}", kind);
     }
 
     private static CacheKey joined(String opener, List<CacheKey> parts, String closer, int ownKind) {

@@ -2,44 +2,18 @@ package holdfast.spring;
 
 import com.google.protobuf.ByteString;
 import holdfast.client.LoadingCache;
-import holdfast.spring.CacheKeys.UnfitKeyException;
 import java.util.List;
-import java.util.Optional;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
 import org.springframework.cache.Cache;
-import org.springframework.cache.support.SimpleValueWrapper;
 
 /**
- * Spring's view of a {@link LoadingCache}. A loaded value is stored only with a ticket that is older than the snapshot
- * from which it was read. A put has no such ticket, so it stores only with the setting store-puts. A value that cannot be
- * read is a miss for a caller with a loader, and an error for all others.
+ * Spring's view of a {@link LoadingCache}. A put has no ticket that would show its row to be current, so it stores only
+ * with the setting store-puts. A value that cannot be read is a miss for a caller with a loader, and an error for others.
  */
 sealed class HoldfastCache implements Cache permits InvocationCache {
-    /** The result of a hit, or null and what to do with the value that the caller then loads. */
-    record Found(ValueWrapper hit, Consumer<Object> fill) {
-        static final Found UNCACHEABLE = new Found(null, value -> {});
-    }
-
-    /** Spring's own message has the key. */
-    private static final class LoadFailure extends ValueRetrievalException {
-        private static final long serialVersionUID = 1;
-        private final String cacheName;
-
-        LoadFailure(String cacheName, Object key, Callable<?> loader, Exception cause) {
-            super(key, loader, cause);
-            this.cacheName = cacheName;
-        }
-
-        @Override
-        public String getMessage() {
-            return "a value of the cache \"" + cacheName + "\" could not be loaded";
-        }
-    }
-
     final Region region;
 
     private final ValueType type;
@@ -65,7 +39,7 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
     public ValueWrapper get(Object key) {
         ValueWrapper hit = null;
         try {
-            hit = read(key, type);
+            hit = reads().peek(key, type);
         } catch (IllegalStateException unreadable) {
             if (!AnnotatedMethods.isCaller()) throw unreadable; // Otherwise the method is the loader.
         }
@@ -77,7 +51,8 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
     @SuppressWarnings("unchecked") // It is checked against the wrapper of a primitive class.
     public <T> T get(Object key, Class<T> wanted) {
         var named = wanted == null ? ValueType.ANY : region.named(wanted);
-        var hit = read(key, named.rawClass().isAssignableFrom(type.rawClass()) ? type : named);
+        var narrower = named.rawClass().isAssignableFrom(type.rawClass()) ? type : named;
+        var hit = reads().peek(key, narrower);
         var value = hit == null ? null : hit.get();
         if (value == null || named.rawClass().isInstance(value)) return (T) value;
         var message = "the value of %s is a %s, and not of the required type %s";
@@ -89,32 +64,26 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
     @Override
     @SuppressWarnings("unchecked") // The codec decodes to the loader's type.
     public <T> T get(Object key, Callable<T> loader) {
-        if (transaction() == null && !PersistenceContexts.mayHoldEntities()) return (T) getOrLoad(key, loader);
-        // Nobody else may use what a transaction reads. Nor may it wait for a load that needs its locks or connection.
-        var found = find(key);
-        if (found.hit != null) return (T) found.hit.get();
-        var value = load(key, loader);
-        found.fill.accept(value);
-        return value;
+        return (T) reads().getOrLoad(key, loader);
     }
 
     @Override
     public CompletableFuture<?> retrieve(Object key) {
-        return inFuture(() -> {
+        return inFuture(key, () -> {
             var hit = get(key);
             return hit == null ? null : CompletableFuture.completedFuture(hit);
         });
     }
 
-    /** The lookup blocks, so that the method runs on its caller's thread, with its transaction and security context. */
     @Override
     @SuppressWarnings("unchecked") // The codec decodes to the loader's type.
     public <T> CompletableFuture<T> retrieve(Object key, Supplier<CompletableFuture<T>> loader) {
-        return inFuture(() -> {
-            var found = find(key);
-            if (found.hit != null) return CompletableFuture.completedFuture((T) found.hit.get());
+        return inFuture(key, () -> {
+            var found = reads().find(key);
+            if (found.hit() != null)
+                return CompletableFuture.completedFuture((T) found.hit().get());
             return loader.get().thenApply(value -> {
-                found.fill.accept(value);
+                found.fill().accept(value);
                 return value;
             });
         });
@@ -128,7 +97,7 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
         }
         storeOrEvict(key, value, puts(key, value));
         if (region.storesPuts != null) return;
-        if (!region.types.hasLoader || type.method() == null && !AnnotatedMethods.isCaller()) {
+        if (!servesAnnotation() || !region.types.hasLoader) {
             var message = "put does not store in the cache \"%1$s\", because it could store an old row: set"
                     + " holdfast.caches.%1$s.store-puts to true to store, or to false to evict, or use get(key, loader)";
             throw new UnsupportedOperationException(message.formatted(region.name));
@@ -148,18 +117,18 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
         var text = CacheKeys.textOf(key);
         var bytes = type.fromResult(value).map(present -> region.values.encodePut(text, type, present));
         var found = new StoredPut(region, text, bytes).runIfAbsent();
-        return found.isHit() ? wrapped(text, type, found.value()) : null;
+        return found.isHit() ? region.wrapped(text, type, found.value()) : null;
     }
 
     @Override
     public void evict(Object key) {
-        var text = textOrNull(key);
+        var text = region.textOrNull(key);
         if (text != null) evictions(key).evictAfterCommit(new Eviction(region, text));
     }
 
     @Override
     public boolean evictIfPresent(Object key) {
-        var text = textOrNull(key);
+        var text = region.textOrNull(key);
         if (text != null) evictions(key).evictNowAndAfterCommit(new Eviction(region, text));
         return false; // Spring defines this as "not known".
     }
@@ -198,84 +167,8 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
         throw failure;
     }
 
-    /** Looks a key up for a caller that loads it after a miss. */
-    final Found find(Object given) {
-        var key = claimed(given);
-        var found = key == null ? Found.UNCACHEABLE : lookUp(key);
-        (found.hit == null ? region.misses : region.hits).increment();
-        return found;
-    }
-
-    private Object getOrLoad(Object given, Callable<?> loader) {
-        var key = claimed(given);
-        if (key == null) {
-            region.misses.increment();
-            return load(given, loader);
-        }
-        var hasLoaded = new AtomicBoolean();
-        var value = region.cache.withCodec(region.values.forLoader(key, type)).getOrLoad(key.text(), () -> {
-            hasLoaded.set(true);
-            region.misses.increment();
-            return type.fromResult(load(given, loader));
-        });
-        if (!hasLoaded.get()) region.hits.increment();
-        return type.toResult(value);
-    }
-
-    private Found lookUp(CacheKey key) {
-        var text = key.text();
-        var transaction = transaction();
-        if (isEvictedByTransaction(text)) return Found.UNCACHEABLE;
-        var ownPut = transaction == null ? null : transaction.pendingPut(region, text);
-        if (ownPut != null) return new Found(wrapped(text, type, ownPut.value()), Found.UNCACHEABLE.fill);
-        var typed = region.cache.withCodec(region.values.forLoader(key, type));
-        var lookup = typed.lookUp(text);
-        if (lookup.isHit())
-            return new Found(new SimpleValueWrapper(type.toResult(lookup.value())), Found.UNCACHEABLE.fill);
-        if (lookup.ticket().isEmpty()) return Found.UNCACHEABLE;
-        var ticket = lookup.ticket().get();
-        if (transaction != null && !transaction.beganAfter(region.firstSeenAt(text, ticket))) return Found.UNCACHEABLE;
-        if (PersistenceContexts.mayHoldEntities()) {
-            region.warnOnce("a value is not cached, because the EntityManager may hold old or changed entities:"
-                    + " call cached methods before other queries, or set spring.jpa.open-in-view=false");
-            return Found.UNCACHEABLE;
-        }
-        return new Found(null, value -> {
-            // It is encoded now, because the caller may change the object before the commit.
-            var fill = typed.prepareFill(text, ticket, type.fromResult(value));
-            if (transaction == null) fill.getAsBoolean();
-            else transaction.deferFill(region, text, fill::getAsBoolean);
-        });
-    }
-
-    /** Reads a key for a caller that has no loader. */
-    private ValueWrapper read(Object key, ValueType expected) {
-        var text = textOrNull(key);
-        var transaction = transaction();
-        var ownPut = text == null || transaction == null ? null : transaction.pendingPut(region, text);
-        ValueWrapper hit = null;
-        if (ownPut != null) {
-            hit = wrapped(text, expected, ownPut.value());
-        } else if (text != null && !isEvictedByTransaction(text)) {
-            var found = region.cache.peek(text).filter(LoadingCache.Lookup::isHit);
-            if (found.isPresent()) hit = wrapped(text, expected, found.get().value());
-        }
-        (hit == null ? region.misses : region.hits).increment();
-        return hit;
-    }
-
-    private ValueWrapper wrapped(String key, ValueType expected, Optional<ByteString> stored) {
-        var value = stored.map(bytes -> region.values.decodeStored(key, expected, bytes, region.cache::loggedKey));
-        return new SimpleValueWrapper(expected.toResult(value));
-    }
-
-    private boolean isEvictedByTransaction(String key) {
-        var transaction = transaction();
-        if (transaction != null && transaction.hasEvicted(region, key)) return true;
-        for (var outer : suspended()) {
-            if (outer.hasEvicted(region, key)) return true;
-        }
-        return false;
+    final CacheReads reads() {
+        return new CacheReads(region, type, transaction(), suspended());
     }
 
     /** Without this manager as its resolver, a method has no ticket. Its result is returned whatever happens here. */
@@ -298,7 +191,7 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
             writes.putAfterCommit(encoded(key, value));
             return;
         }
-        var text = textOrNull(key);
+        var text = region.textOrNull(key);
         if (text != null) writes.evictAfterCommit(new Eviction(region, text));
     }
 
@@ -312,30 +205,6 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
             if (region.types.hasLoader) evict(key); // The row has changed all the same.
             throw refusal;
         }
-    }
-
-    /** Returns null if the call must run without the cache. */
-    private CacheKey claimed(Object given) {
-        var key = keyOrNull(given);
-        if (key == null || region.types.claim(key.text(), type, key.kinds())) return key;
-        region.warnOnce(type.method() + " is not cached for keys that have the text of another key, as 17 and \"17\""
-                + " do: give such keys one class, or caches of their own");
-        return null;
-    }
-
-    /** Returns null for a key under which nothing is ever stored. */
-    private CacheKey keyOrNull(Object key) {
-        try {
-            return CacheKeys.of(key);
-        } catch (UnfitKeyException unfit) {
-            region.warnOnce("calls are not cached: " + unfit.getMessage());
-            return null;
-        }
-    }
-
-    private String textOrNull(Object given) {
-        var key = keyOrNull(given);
-        return key == null ? null : key.text();
     }
 
     private CacheWrites evictions(Object key) {
@@ -353,24 +222,29 @@ sealed class HoldfastCache implements Cache permits InvocationCache {
         return new CacheWrites(transaction, suspended, failuresOfCall(), isOnlyLogged ? LateFailures::log : handler);
     }
 
-    /** Spring expects an annotated method's own exception at once, and all other callers expect it in the future. */
-    private <T> CompletableFuture<T> inFuture(Supplier<CompletableFuture<T>> start) {
+    /** @param lookup may block, and gives null for a miss */
+    private <T> CompletableFuture<T> inFuture(Object key, Supplier<CompletableFuture<T>> lookup) {
+        if (!staysOnThisThread(key)) {
+            var executor = region.cache.forReadsOfThisThread(BackgroundReads.POOL);
+            var found = CompletableFuture.supplyAsync(lookup, executor);
+            return found.thenCompose(result -> result == null ? CompletableFuture.completedFuture(null) : result);
+        }
         try {
-            return start.get();
+            return lookup.get();
         } catch (RuntimeException failure) {
-            if (type.method() != null || AnnotatedMethods.isCaller()) throw failure;
+            if (servesAnnotation()) throw failure; // Spring expects a method's own exception at once.
             return CompletableFuture.failedFuture(failure);
         }
     }
 
-    private <T> T load(Object key, Callable<T> loader) {
-        try {
-            return loader.call();
-        } catch (InterruptedException interrupted) {
-            Thread.currentThread().interrupt();
-            throw new LoadFailure(region.name, key, loader, interrupted);
-        } catch (Exception failure) {
-            throw new LoadFailure(region.name, key, loader, failure);
-        }
+    /** After a miss, an annotated method needs its caller's thread, which has the transaction and security context. */
+    private boolean staysOnThisThread(Object key) {
+        if (type.method() != null || transaction() != null || !suspended().isEmpty()) return true;
+        var text = region.textOrNull(key);
+        return text == null || region.cache.hasHitInMemory(text) || servesAnnotation();
+    }
+
+    private boolean servesAnnotation() {
+        return type.method() != null || AnnotatedMethods.isCaller();
     }
 }

@@ -19,14 +19,15 @@ import java.util.function.Supplier;
 import org.springframework.aop.framework.AopProxyUtils;
 import org.springframework.beans.factory.BeanFactory;
 import org.springframework.beans.factory.BeanFactoryAware;
-import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.SmartInitializingSingleton;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.cache.Cache;
 import org.springframework.cache.CacheManager;
 import org.springframework.cache.interceptor.BasicOperation;
 import org.springframework.cache.interceptor.CacheErrorHandler;
 import org.springframework.cache.interceptor.CacheEvictOperation;
 import org.springframework.cache.interceptor.CacheOperationInvocationContext;
+import org.springframework.cache.interceptor.CachePutOperation;
 import org.springframework.cache.interceptor.CacheResolver;
 import org.springframework.cache.interceptor.CacheableOperation;
 import org.springframework.cache.interceptor.SimpleCacheErrorHandler;
@@ -39,7 +40,9 @@ public class HoldfastCacheManager implements CacheManager, CacheResolver, BeanFa
     /** The client's default timeout, which is longer than an election. */
     private static final Duration PATIENCE = Duration.ofSeconds(5);
 
-    private record Use(Class<?> operation, Set<String> caches, Method method, Class<?> targetClass) {}
+    private record Use(BasicOperation operation, Method method, Class<?> targetClass) {}
+
+    private record Resolved(ValueType type, List<Region> regions) {}
 
     final Holdfast<?, ?> client;
     final HoldfastProperties properties;
@@ -52,7 +55,7 @@ public class HoldfastCacheManager implements CacheManager, CacheResolver, BeanFa
     /** By the names of caches, some of which may never be used, or belong to another manager. */
     private final Map<String, DeclaredTypes> declared = new ConcurrentHashMap<>();
 
-    private final Map<Use, ValueType> types = new ConcurrentHashMap<>();
+    private final Map<Use, Resolved> resolved = new ConcurrentHashMap<>();
     private final List<Consumer<Region>> observers = new ArrayList<>();
     /** Null unless the manager is a bean. */
     private AnnotatedMethods methods;
@@ -69,7 +72,7 @@ public class HoldfastCacheManager implements CacheManager, CacheResolver, BeanFa
 
     @Override
     public void setBeanFactory(BeanFactory beans) {
-        if (!(beans instanceof ListableBeanFactory listable)) return;
+        if (!(beans instanceof ConfigurableListableBeanFactory listable)) return;
         methods = new AnnotatedMethods(listable);
         methods.visitNew(this::declare);
     }
@@ -116,13 +119,13 @@ public class HoldfastCacheManager implements CacheManager, CacheResolver, BeanFa
 
     @Override
     public Collection<? extends Cache> resolveCaches(CacheOperationInvocationContext<?> context) {
-        ValueType.refuseReactive(context.getMethod());
-        var operation = context.getOperation();
-        var type = declare(operation, context.getMethod(), AopProxyUtils.ultimateTargetClass(context.getTarget()));
-        var failures = operation instanceof CacheableOperation ? null : InvocationFailures.ofThisCall();
-        var caches = new ArrayList<Cache>(1);
-        for (var name : operation.getCacheNames())
-            caches.add(new InvocationCache(region(name), type, failures, errorHandler));
+        var use = new Use(
+                context.getOperation(), context.getMethod(), AopProxyUtils.ultimateTargetClass(context.getTarget()));
+        var known = resolved.get(use);
+        if (known == null) known = resolve(use);
+        var failures = use.operation instanceof CacheableOperation ? null : InvocationFailures.ofThisCall();
+        var caches = new ArrayList<Cache>(known.regions.size());
+        for (var region : known.regions) caches.add(new InvocationCache(region, known.type, failures, errorHandler));
         return caches;
     }
 
@@ -132,18 +135,25 @@ public class HoldfastCacheManager implements CacheManager, CacheResolver, BeanFa
         regions.values().forEach(observer);
     }
 
+    private Resolved resolve(Use use) {
+        ValueType.refuseReactive(use.method);
+        // A lazy bean may have shown only an interface until now, and a put must know the methods beside it.
+        if (methods != null && use.operation instanceof CachePutOperation) methods.visitNew(this::declare);
+        var type = declare(use.operation, use.method, use.targetClass);
+        var regionsOfUse = use.operation.getCacheNames().stream().map(this::region);
+        var result = new Resolved(type, regionsOfUse.toList());
+        resolved.put(use, result);
+        return result;
+    }
+
     /** Tells the operation's caches of a method, and returns the type of its values. */
     private ValueType declare(BasicOperation operation, Method method, Class<?> targetClass) {
         if (operation instanceof CacheEvictOperation) return ValueType.ANY;
-        var use = new Use(operation.getClass(), operation.getCacheNames(), method, targetClass);
-        var known = types.get(use);
-        if (known != null) return known;
         var type = ValueType.of(method, targetClass);
         for (var name : operation.getCacheNames()) {
             typesOf(name).add(type);
             if (operation instanceof CacheableOperation) typesOf(name).hasLoader = true;
         }
-        types.put(use, type);
         return type;
     }
 

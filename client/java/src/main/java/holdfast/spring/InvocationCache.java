@@ -1,5 +1,6 @@
 package holdfast.spring;
 
+import holdfast.spring.CacheReads.Found;
 import java.util.List;
 import java.util.function.Supplier;
 import org.springframework.cache.interceptor.CacheErrorHandler;
@@ -27,7 +28,7 @@ final class InvocationCache extends HoldfastCache {
     @Override
     public ValueWrapper get(Object key) {
         found = Found.UNCACHEABLE; // An error handler may turn a failure into a miss.
-        found = find(key);
+        found = reads().find(key);
         return found.hit();
     }
 

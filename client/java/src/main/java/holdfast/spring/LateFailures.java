@@ -18,6 +18,10 @@ final class LateFailures {
         return !isOver;
     }
 
+    synchronized boolean isEmpty() {
+        return reports.isEmpty();
+    }
+
     /** Reports them all, and throws the first exception. */
     void report() {
         RuntimeException first = null;

@@ -9,9 +9,12 @@ import holdfast.client.LoadingCache;
 import java.lang.reflect.Type;
 import java.time.Duration;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.LongAdder;
+import org.springframework.cache.Cache.ValueWrapper;
+import org.springframework.cache.support.SimpleValueWrapper;
 
 /** What all uses of one cache name share. */
 final class Region {
@@ -61,6 +64,27 @@ final class Region {
     /** Lets the cache read values of this type. */
     ValueType named(Type type) {
         return named.computeIfAbsent(type, unknown -> types.add(ValueType.of(type)));
+    }
+
+    /** Returns null for a key under which nothing is ever stored. */
+    CacheKey keyOrNull(Object key) {
+        try {
+            return CacheKeys.of(key);
+        } catch (CacheKeys.UnfitKeyException unfit) {
+            warnOnce("calls are not cached: " + unfit.getMessage());
+            return null;
+        }
+    }
+
+    String textOrNull(Object given) {
+        var key = keyOrNull(given);
+        return key == null ? null : key.text();
+    }
+
+    /** Decodes a hit for a caller that cannot load it. */
+    ValueWrapper wrapped(String key, ValueType expected, Optional<ByteString> stored) {
+        var value = stored.map(bytes -> values.decodeStored(key, expected, bytes, cache::loggedKey));
+        return new SimpleValueWrapper(expected.toResult(value));
     }
 
     UnconfirmedWriteException unconfirmed(String write, String fate) {

@@ -26,17 +26,14 @@ final class StoredValues {
     Codec<Object> forLoader(CacheKey key, ValueType type) {
         int keyKinds = type.method() == null ? Mark.ANY_KEY : key.kinds();
         return new Codec<>(
-                value -> encode(key.text(), type, keyKinds, value, as -> formatOf(as)
-                        .codec
-                        .encode()
-                        .apply(value)),
+                value -> encodeLoaded(key.text(), type, keyKinds, value),
                 bytes -> decodeForLoader(key.text(), type, keyKinds, bytes));
     }
 
     /** Encodes a value that nobody can load again, and throws unless every instance could read it. */
     ByteString encodePut(String key, ValueType type, Object value) {
-        return encode(
-                key, type, Mark.ANY_KEY, value, as -> types.codecs.encodeForAll(as.encoded(), value, this::refusal));
+        Function<ValueType, ByteString> encoder = as -> types.codecs.encodeForAll(as.encoded(), value, this::refusal);
+        return encode(key, type, Mark.ANY_KEY, value, encoder);
     }
 
     /**
@@ -58,6 +55,12 @@ final class StoredValues {
                     + " its type in getCache(name, type), or evict it";
             throw new IllegalStateException(message.formatted(loggedKey.apply(key), why, name));
         }
+    }
+
+    private ByteString encodeLoaded(String key, ValueType type, int keyKinds, Object value) {
+        Function<ValueType, ByteString> encoder =
+                as -> formatOf(as).codec.encode().apply(value);
+        return encode(key, type, keyKinds, value, encoder);
     }
 
     private ByteString encode(

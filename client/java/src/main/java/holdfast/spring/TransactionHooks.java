@@ -11,6 +11,7 @@ import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.TransactionManager;
+import org.springframework.transaction.jta.JtaTransactionManager;
 import org.springframework.transaction.support.AbstractPlatformTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
@@ -25,10 +26,14 @@ final class TransactionHooks implements TransactionExecutionListener {
     private static final ThreadLocal<Map<TransactionExecution, TransactionWork>> OBSERVED =
             ThreadLocal.withInitial(WeakHashMap::new);
 
+    /** With JTA, Spring may only take part in a transaction that others have begun, and call afterCommit too early. */
+    private static volatile boolean hasJta;
+
     private TransactionHooks() {}
 
     static void install(ListableBeanFactory beans) {
         for (var manager : beans.getBeansOfType(TransactionManager.class).values()) {
+            if (manager instanceof JtaTransactionManager) hasJta = true;
             if (!(manager instanceof AbstractPlatformTransactionManager boundToThreads)) continue;
             var listeners = new ArrayList<>(boundToThreads.getTransactionExecutionListeners());
             listeners.add(new TransactionHooks());
@@ -125,9 +130,14 @@ final class TransactionHooks implements TransactionExecutionListener {
         }
 
         @Override
+        public void beforeCompletion() {
+            if (!hasJta && !OBSERVED.get().containsValue(work))
+                TransactionSynchronizationManager.registerSynchronization(new LastCallback(work.failures));
+        }
+
+        @Override
         public void afterCommit() {
-            // Spring calls this too early if it only takes part in a JTA transaction that others have begun.
-            if (work.hasKnownBeginning()) work.finish();
+            if (work.hasKnownBeginning() || !hasJta) work.finish();
         }
 
         /** It also evicts after a failure, because a commit that reports an error may have taken effect. */

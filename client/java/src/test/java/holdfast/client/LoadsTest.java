@@ -77,16 +77,20 @@ class LoadsTest {
 
     @Test
     void aCallerThatIsInterruptedGivesUpTheClaimThatArrivesLater() throws Exception {
-        client.get("connected");
-        var cache = builder.awaitElections().build(Codec.UTF8);
-        var read = new FutureTask<>(() -> cache.getOrLoad("a", Optional::empty));
-        var thread = new Thread(read);
-        node.beforeLoadAnswer = () -> {
-            thread.interrupt();
-            assertThrows(ExecutionException.class, read::get);
-        };
-        thread.start();
-        assertTrue(node.fills.take().getGiveUp());
+        try (var patient = Holdfast.builder()
+                .endpoints(node.endpoint())
+                .outageTimeout(Duration.ofMinutes(1))
+                .connect()) {
+            var cache = patient.cache("row/", Duration.ofHours(1)).build(Codec.UTF8);
+            var read = new FutureTask<>(() -> cache.getOrLoad("a", Optional::empty));
+            var thread = new Thread(read);
+            node.beforeLoadAnswer = () -> {
+                thread.interrupt();
+                assertThrows(ExecutionException.class, read::get);
+            };
+            thread.start();
+            assertTrue(node.fills.take().getGiveUp());
+        }
     }
 
     @Test
@@ -131,14 +135,16 @@ class LoadsTest {
     }
 
     @Test
-    void aCacheThatAwaitsElectionsKeepsItsValues() {
+    void onlyAReadWithoutALoaderAwaitsAnElection() {
         client.put("row/a", "kept");
+        var patient = client.withTimeout(Duration.ofMinutes(1)).cache("row/", Duration.ofHours(1));
+        var cache = patient.awaitElections().build(Codec.UTF8);
+        node.fate = arrival -> FakeNode.Fate.REFUSE_WITHOUT_QUORUM;
+        assertEquals(Optional.of("loaded"), cache.getOrLoad("a", () -> Optional.of("loaded")));
         var refusals = new AtomicInteger(15); // Their pauses add up to more than the outage timeout.
         node.fate =
                 arrival -> refusals.getAndDecrement() > 0 ? FakeNode.Fate.REFUSE_WITHOUT_QUORUM : FakeNode.Fate.SERVE;
-        assertEquals(
-                Optional.of("kept"),
-                builder.awaitElections().build(Codec.UTF8).lookUp("a").value());
+        assertEquals(Optional.of("kept"), cache.peek("a").orElseThrow().value());
     }
 
     @Test

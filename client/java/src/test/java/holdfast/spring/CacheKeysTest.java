@@ -120,7 +120,8 @@ class CacheKeysTest {
     void equalKeysAreAlike() {
         assertEquals("{1,2}", CacheKeys.textOf(new LinkedHashSet<>(List.of(2, 1))));
         var ascending = new TreeMap<>(Map.of("a", 1, "b", 2));
-        assertEquals(CacheKeys.of(ascending), CacheKeys.of(ascending.descendingMap()));
+        assertEquals(CacheKeys.of(ascending), CacheKeys.of(Map.of("b", 2, "a", 1)));
+        assertEquals(CacheKeys.textOf(ascending), CacheKeys.textOf(ascending.descendingMap()));
         assertEquals("{java.util.Date:\"1970-01-01T00:00:01Z\"}", CacheKeys.textOf(new java.sql.Date(1000)));
     }
 }

@@ -26,6 +26,7 @@ import java.util.Arrays;
 import java.util.Collections;
 import java.util.Date;
 import java.util.EnumSet;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
@@ -33,6 +34,7 @@ import java.util.Set;
 import java.util.TreeMap;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.TimeUnit;
 import java.util.stream.IntStream;
@@ -43,11 +45,40 @@ import org.junit.jupiter.api.TestInstance;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.function.Executable;
 import org.springframework.cache.Cache;
+import org.springframework.cache.annotation.CachePut;
+import org.springframework.cache.annotation.Cacheable;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Lazy;
 
 @Timeout(60)
 @TestInstance(TestInstance.Lifecycle.PER_CLASS)
 class TwoInstancesTest {
     private record Unnamed(String secret) implements Serializable {}
+
+    interface Titles {
+        String save(String key);
+    }
+
+    static class CachedTitles implements Titles {
+        @Cacheable("titles")
+        public String find(String key) {
+            return "row";
+        }
+
+        @Override
+        @CachePut("titles")
+        public String save(String key) {
+            return "saved";
+        }
+    }
+
+    static class LazyTitles {
+        @Bean
+        @Lazy
+        Titles titles() {
+            return new CachedTitles();
+        }
+    }
 
     private static final Map<String, String> PROPERTIES = Map.of(
             "outage-timeout", "1m",
@@ -60,7 +91,7 @@ class TwoInstancesTest {
 
     private final FakeNode node = new FakeNode();
     private final Instance first = Instance.start(node, PROPERTIES);
-    private final Instance second = Instance.start(node, PROPERTIES);
+    private final Instance second = Instance.start(node, PROPERTIES, LazyTitles.class);
     private String key;
 
     TwoInstancesTest() throws IOException {}
@@ -96,6 +127,7 @@ class TwoInstancesTest {
                 new BigDecimal("1.50"),
                 ZonedDateTime.parse("2026-01-02T03:04:05+01:00[Europe/Paris]"),
                 new Timestamp(1),
+                Optional.of(List.of(Optional.empty())),
                 List.of(UUID.randomUUID(), Set.of('c'), Map.of(1, new Date(2))),
                 Collections.unmodifiableMap(new TreeMap<>(Map.of("a", Arrays.asList("b", "c")))),
                 new ConcurrentHashMap<>(Map.of(1, EnumSet.of(DayOfWeek.MONDAY))));
@@ -150,7 +182,7 @@ class TwoInstancesTest {
         var cache = second.cache("private");
         assertTrue(failure(IllegalStateException.class, () -> cache.get(key)).contains("value-classes"));
         failure(IllegalStateException.class, () -> cache.putIfAbsent(key, 1));
-        assertTrue(cache.retrieve(key).isCompletedExceptionally());
+        failure(CompletionException.class, () -> cache.retrieve(key).join());
         assertEquals(new Unnamed("secret"), cache.get(key, Unnamed.class));
     }
 
@@ -197,6 +229,25 @@ class TwoInstancesTest {
     }
 
     @Test
+    void aCachePutSeesTheCacheableOfALazyBeanBehindAnInterface() {
+        assertEquals("saved", second.context().getBean(Titles.class).save(key));
+    }
+
+    @Test
+    void retrieveReturnsBeforeTheClusterAnswers() {
+        var cache = first.cache("logins");
+        cache.put(key, 1);
+        node.refuseWhile(() -> true);
+        var hit = cache.retrieve(key);
+        var miss = cache.retrieve(key + 1);
+        var loaded = cache.retrieve(key, () -> CompletableFuture.completedFuture(2));
+        node.refuseWhile(() -> false);
+        assertEquals(1, ((Cache.ValueWrapper) hit.join()).get());
+        assertNull(miss.join());
+        assertEquals(1, loaded.join());
+    }
+
+    @Test
     void aMethodNeverGetsTheValueOfAnotherType() {
         first.readers().celsius(key, 20);
         assertEquals(List.of(new Fahrenheit(68)), second.readers().fahrenheit(key, 68));
@@ -212,6 +263,8 @@ class TwoInstancesTest {
             assertEquals("other", second.readers().syncName(other, () -> "other"));
             assertEquals("other", second.readers().name(other, () -> "not cached"));
         });
+        first.readers().name(new LinkedHashSet<>(List.of(1, 2)), () -> "ascending");
+        assertEquals("descending", second.readers().name(new LinkedHashSet<>(List.of(2, 1)), () -> "descending"));
         first.readers().name(19, () -> null);
         assertEquals("other", first.readers().name("19", () -> "other"));
     }
@@ -238,7 +291,7 @@ class TwoInstancesTest {
         assertSame(cause, error.getCause());
         assertEquals(key, error.getKey());
         var future = cache.retrieve(key, () -> CompletableFuture.completedFuture(Integer.parseInt("x")));
-        assertTrue(future.isCompletedExceptionally());
+        assertThrows(CompletionException.class, future::join);
         assertEquals(Optional.of(1), cache.get(key, () -> Optional.of(1)));
         for (int call = 0; call < 2; call++)
             assertNull(cache.retrieve(key + 1, () -> CompletableFuture.completedFuture(null))

@@ -1,5 +1,6 @@
 package holdfast.spring;
 
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
@@ -27,6 +28,7 @@ import org.springframework.cache.interceptor.CacheInterceptor;
 import org.springframework.cache.interceptor.SimpleCacheErrorHandler;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionTemplate;
 
 @Timeout(60)
 @TestInstance(TestInstance.Lifecycle.PER_CLASS)
@@ -125,6 +127,23 @@ class UnconfirmedWritesTest {
                 assertEquals(List.of("committed"), events);
             }
         }
+    }
+
+    @Test
+    void theErrorFollowsTheCommitOfAManagerThatIsNoBean() {
+        var transactions = new TransactionTemplate(new Shop.Transactions());
+        for (var write : writes()) {
+            events.clear();
+            assertThrows(
+                    UnconfirmedWriteException.class,
+                    () -> transactions.executeWithoutResult(status -> {
+                        write.run();
+                        afterCommit(() -> events.add("committed"));
+                    }));
+            assertEquals(List.of("committed"), events);
+        }
+        transactions.executeWithoutResult(outer -> assertDoesNotThrow(() ->
+                transactions.executeWithoutResult(inner -> cutOff.writers().evict(key))));
     }
 
     @Test
