@@ -57,7 +57,7 @@ type CacheConfig struct {
 // Create one for each prefix, and share it among all goroutines.
 type Cache[V any] struct {
 	*cacheCore
-	codec codec[V]
+	codec *codec[V]
 }
 
 // NewCache checks the configuration, and does not wait for the cluster.
@@ -71,7 +71,7 @@ func NewCache[V any](client *Client, config CacheConfig) (*Cache[V], error) {
 	if failure := config.check(client); failure != nil {
 		return nil, failure
 	}
-	return &Cache[V]{newCacheCore(client, config), codec[V]{config.Marshal, config.Unmarshal, !usesJSON}}, nil
+	return &Cache[V]{newCacheCore(client, config), &codec[V]{config.Marshal, config.Unmarshal, !usesJSON}}, nil
 }
 
 func (config CacheConfig) check(client *Client) *Error {
