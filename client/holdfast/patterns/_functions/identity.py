@@ -14,10 +14,10 @@ import functools
 import hashlib
 import logging
 import re
-import secrets
 import weakref
 from typing import Any, Final
 
+from holdfast._shared import system
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.patterns._functions import imports
 from holdfast.patterns._functions.definitions import Definition
@@ -199,7 +199,7 @@ def _mark(*texts: str) -> str:
 
 def _private_mark(name: str, reason: str, remedy: str) -> str:
     _warn_once(f"{name} shares no cached values with other processes, because {reason}: {remedy}")
-    return secrets.token_hex(MARK_DIGITS // 2)
+    return system.random_bytes(MARK_DIGITS // 2).hex()
 
 
 @functools.lru_cache(maxsize=1024)
