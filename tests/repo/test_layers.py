@@ -121,6 +121,7 @@ USES_THE_REAL_SYSTEM = (
     "holdfast_node.tracing.otlp",
     # They look after the real process.
     "holdfast._process.fork_guard",
+    "holdfast.patterns._functions.running",  # it compares the process's start with the times of real files
     "holdfast_node.node.data_directory",
     "holdfast_node.process.host",
     # They make secrets.
@@ -152,6 +153,7 @@ STOPS_AT = {
         "holdfast_cli.follow.settings",
         "holdfast_node.*",
         "holdfast._shared.documents.patches",
+        "holdfast.patterns._values.annotated",
         "holdfast.patterns._values.rows",
         "holdfast.patterns._values.unloaded",
         "holdfast.patterns._values.typed",

@@ -176,8 +176,9 @@ def test_a_stopped_replica_restarts_its_node_once(tmp_path: Path, monkeypatch: p
             async with grpc.aio.insecure_channel(config.address) as channel:
                 with pytest.raises(grpc.aio.AioRpcError):
                     await CacheStub(channel).Put(pb.PutRequest(key=pb.Key(key_text="k"), value_text="v"))
-            with pytest.raises(StartRefusedError, match=r"shard/2 has stopped.*a fault"):
+            with pytest.raises(StartRefusedError, match=r"shard/2 has stopped.*ValueError") as refusal:
                 await asyncio.wait_for(node, 30)
+            assert "a fault" not in str(refusal.value)  # such a message may quote a key or a value
             async with one_node(config):
                 async with waiting_until("the metrics show the stopped replica"):
                     while "holdfast_replicas_stopped 1.0" not in (await fetch(config, "/metrics"))[1]:
