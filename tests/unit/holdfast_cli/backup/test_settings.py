@@ -15,6 +15,7 @@ from holdfast_node.backup.catalog import restored_namespace
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.placement.codec import write
 from holdfast_node.rpc.placement import convert
+from holdfast_node.web.json_mapping import _is_repeated
 
 SAMPLES = {"eviction_policy": "lru", "unit_separator": b":", "eviction": Namespace.EVICTION_NOEVICT}
 FIGURES = ("name", "home", "shards", "keys", "bytes", "memory_bytes", "uncounted_shards")
@@ -23,7 +24,7 @@ FIGURES = ("name", "home", "shards", "keys", "bytes", "memory_bytes", "uncounted
 def paths(descriptor, above=""):
     """Yields the path of each field. A repeated one counts as a whole."""
     for field in descriptor.fields:
-        if field.message_type and not field.is_repeated:
+        if field.message_type and not _is_repeated(field):
             yield from paths(field.message_type, f"{above}{field.name}.")
         else:
             yield above + field.name
@@ -44,7 +45,7 @@ def changed(message, path):
     value = SAMPLES.get(path, by_type.get(field.type, 2000))
     if field.message_type:
         getattr(inner, name).add(name="x")
-    elif field.is_repeated:
+    elif _is_repeated(field):
         getattr(inner, name).append(value)
     else:
         setattr(inner, name, value)
