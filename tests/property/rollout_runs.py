@@ -23,6 +23,7 @@ from holdfast._fake_store import FakeStore
 from holdfast._shared.device_rules import NO_RULES
 from holdfast._shared.documents import methods, patches
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.groups import NO_GROUPS
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.store import read_bridge_run
 from holdfast._shared.job_keys import LEASES, STATES
@@ -60,6 +61,7 @@ class Keys:
     elapsed_ms = age_ms = 0
     is_full = False
     namespace, home, rules = "fleet", Home(0), NO_RULES
+    groups = NO_GROUPS
 
     def __init__(self, written=None, store=None, delay=None, feed=None):
         self.written, self.store, self.delay, self.feed = written, store or FakeStore(), delay, feed

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 from weakref import WeakValueDictionary
 
 from holdfast._shared.device_rules import NO_RULES, DeviceRules
+from holdfast._shared.documents.groups import NO_GROUPS
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.store import read_bridge_run
 from holdfast._shared.documents.walk import shard_ranges
@@ -70,6 +71,7 @@ class ClusterStore:
     """Reads and writes keys through the gateway, for a call whose permissions have been checked."""
 
     searches_at_shards = True
+    groups = NO_GROUPS
 
     def __init__(
         self, shared: Shared, namespace: str, call: Call, home: Home, rules: DeviceRules = NO_RULES

@@ -72,7 +72,9 @@ type DeviceRecord struct {
 	RowHasLabels bool `protobuf:"varint,27,opt,name=row_has_labels,json=rowHasLabels,proto3" json:"row_has_labels,omitempty"`
 	// With `is_partial`: the latest homes from which the document was copied. A device that has a plain point from one of
 	// them has no other settings than the document's.
-	FormerHomes   []uint32 `protobuf:"fixed32,28,rep,packed,name=former_homes,json=formerHomes,proto3" json:"former_homes,omitempty"`
+	FormerHomes []uint32 `protobuf:"fixed32,28,rep,packed,name=former_homes,json=formerHomes,proto3" json:"former_homes,omitempty"`
+	// Level 9.
+	Inheritance   *DeviceRecord_Inheritance `protobuf:"bytes,29,opt,name=inheritance,proto3" json:"inheritance,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -271,6 +273,13 @@ func (x *DeviceRecord) GetRowHasLabels() bool {
 func (x *DeviceRecord) GetFormerHomes() []uint32 {
 	if x != nil {
 		return x.FormerHomes
+	}
+	return nil
+}
+
+func (x *DeviceRecord) GetInheritance() *DeviceRecord_Inheritance {
+	if x != nil {
+		return x.Inheritance
 	}
 	return nil
 }
@@ -616,7 +625,9 @@ type DeviceRecord_Mark struct {
 	// The rollout was aborted while the device was not good, so a default that it loses must not return.
 	IsSuspect bool `protobuf:"varint,21,opt,name=is_suspect,json=isSuspect,proto3" json:"is_suspect,omitempty"`
 	// A checksum of each label that its group selects by. A device that lacks one gets no covered default.
-	Labels        []uint32 `protobuf:"fixed32,22,rep,packed,name=labels,proto3" json:"labels,omitempty"`
+	Labels []uint32 `protobuf:"fixed32,22,rep,packed,name=labels,proto3" json:"labels,omitempty"`
+	// Level 9. The group whose values the rollout changes. The mark is then a trial record, and has no predecessors.
+	Group         string `protobuf:"bytes,23,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -803,6 +814,13 @@ func (x *DeviceRecord_Mark) GetLabels() []uint32 {
 		return x.Labels
 	}
 	return nil
+}
+
+func (x *DeviceRecord_Mark) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
 }
 
 // What an MQTT bridge has seen of a device since it was sent the values of a mark. See crash_signals.py.
@@ -1089,6 +1107,89 @@ func (x *DeviceRecord_Intents) GetInitialRevision() uint64 {
 	return 0
 }
 
+// Which parts of `desired` are not the device's own. All paths are JSON Pointers. See settings.py.
+type DeviceRecord_Inheritance struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A JSON object with the inherited paths of each group. The name "" has the fallbacks that apply.
+	Inherited string `protobuf:"bytes,1,opt,name=inherited,proto3" json:"inherited,omitempty"`
+	// A JSON array of the paths that get no default.
+	Unset string `protobuf:"bytes,2,opt,name=unset,proto3" json:"unset,omitempty"`
+	// A JSON object with what the device had reported at each path before it got a default. Null: it may still report a
+	// default that it has lost.
+	Fallbacks string `protobuf:"bytes,3,opt,name=fallbacks,proto3" json:"fallbacks,omitempty"`
+	// A JSON object that says for each group why the device differs from its rule.
+	Problems string `protobuf:"bytes,4,opt,name=problems,proto3" json:"problems,omitempty"`
+	// A JSON object with the group that gave each path in 0.7.0, although an older one has the same priority.
+	Winners       string `protobuf:"bytes,5,opt,name=winners,proto3" json:"winners,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeviceRecord_Inheritance) Reset() {
+	*x = DeviceRecord_Inheritance{}
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeviceRecord_Inheritance) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeviceRecord_Inheritance) ProtoMessage() {}
+
+func (x *DeviceRecord_Inheritance) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeviceRecord_Inheritance.ProtoReflect.Descriptor instead.
+func (*DeviceRecord_Inheritance) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_device_record_proto_rawDescGZIP(), []int{0, 6}
+}
+
+func (x *DeviceRecord_Inheritance) GetInherited() string {
+	if x != nil {
+		return x.Inherited
+	}
+	return ""
+}
+
+func (x *DeviceRecord_Inheritance) GetUnset() string {
+	if x != nil {
+		return x.Unset
+	}
+	return ""
+}
+
+func (x *DeviceRecord_Inheritance) GetFallbacks() string {
+	if x != nil {
+		return x.Fallbacks
+	}
+	return ""
+}
+
+func (x *DeviceRecord_Inheritance) GetProblems() string {
+	if x != nil {
+		return x.Problems
+	}
+	return ""
+}
+
+func (x *DeviceRecord_Inheritance) GetWinners() string {
+	if x != nil {
+		return x.Winners
+	}
+	return ""
+}
+
 // A JSON Pointer, beginning with the section, that a write has deleted or replaced.
 type DeviceRecord_Intents_Erasure struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1100,7 +1201,7 @@ type DeviceRecord_Intents_Erasure struct {
 
 func (x *DeviceRecord_Intents_Erasure) Reset() {
 	*x = DeviceRecord_Intents_Erasure{}
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[8]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1112,7 +1213,7 @@ func (x *DeviceRecord_Intents_Erasure) String() string {
 func (*DeviceRecord_Intents_Erasure) ProtoMessage() {}
 
 func (x *DeviceRecord_Intents_Erasure) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[8]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1146,7 +1247,7 @@ var File_holdfast_v1_device_record_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
-	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xd5\x16\n" +
+	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xcc\x18\n" +
 	"\fDeviceRecord\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x1e\n" +
@@ -1180,7 +1281,8 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\vrow_deleted\x18\x1a \x01(\bH\x03R\n" +
 	"rowDeleted\x88\x01\x01\x12$\n" +
 	"\x0erow_has_labels\x18\x1b \x01(\bR\frowHasLabels\x12!\n" +
-	"\fformer_homes\x18\x1c \x03(\aR\vformerHomes\x1a\x9e\x01\n" +
+	"\fformer_homes\x18\x1c \x03(\aR\vformerHomes\x12G\n" +
+	"\vinheritance\x18\x1d \x01(\v2%.holdfast.v1.DeviceRecord.InheritanceR\vinheritance\x1a\x9e\x01\n" +
 	"\aSection\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\tR\adeleted\x12\x16\n" +
@@ -1195,7 +1297,7 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\atime_ms\x18\x04 \x01(\x12R\x06timeMs\x12\x18\n" +
 	"\acreated\x18\x05 \x01(\bR\acreated\x12\x18\n" +
 	"\aversion\x18\x06 \x01(\rR\aversion\x12\x18\n" +
-	"\aoutcome\x18\a \x01(\rR\aoutcome\x1a\xc6\x05\n" +
+	"\aoutcome\x18\a \x01(\rR\aoutcome\x1a\xdc\x05\n" +
 	"\x04Mark\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -1223,7 +1325,8 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"hasRefused\x12\x1d\n" +
 	"\n" +
 	"is_suspect\x18\x15 \x01(\bR\tisSuspect\x12\x16\n" +
-	"\x06labels\x18\x16 \x03(\aR\x06labelsB\v\n" +
+	"\x06labels\x18\x16 \x03(\aR\x06labels\x12\x14\n" +
+	"\x05group\x18\x17 \x01(\tR\x05groupB\v\n" +
 	"\t_given_msB\r\n" +
 	"\v_fetched_msB\n" +
 	"\n" +
@@ -1261,7 +1364,13 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\aErasure\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevisionB\x13\n" +
-	"\x11_initial_revisionB\v\n" +
+	"\x11_initial_revision\x1a\x95\x01\n" +
+	"\vInheritance\x12\x1c\n" +
+	"\tinherited\x18\x01 \x01(\tR\tinherited\x12\x14\n" +
+	"\x05unset\x18\x02 \x01(\tR\x05unset\x12\x1c\n" +
+	"\tfallbacks\x18\x03 \x01(\tR\tfallbacks\x12\x1a\n" +
+	"\bproblems\x18\x04 \x01(\tR\bproblems\x12\x18\n" +
+	"\awinners\x18\x05 \x01(\tR\awinnersB\v\n" +
 	"\t_heard_msB\x0e\n" +
 	"\f_row_versionB\x0f\n" +
 	"\r_row_revisionB\x0e\n" +
@@ -1290,7 +1399,7 @@ func file_holdfast_v1_device_record_proto_rawDescGZIP() []byte {
 	return file_holdfast_v1_device_record_proto_rawDescData
 }
 
-var file_holdfast_v1_device_record_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_holdfast_v1_device_record_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_holdfast_v1_device_record_proto_goTypes = []any{
 	(*DeviceRecord)(nil),                 // 0: holdfast.v1.DeviceRecord
 	(*DeviceSearch)(nil),                 // 1: holdfast.v1.DeviceSearch
@@ -1300,8 +1409,9 @@ var file_holdfast_v1_device_record_proto_goTypes = []any{
 	(*DeviceRecord_Trial)(nil),           // 5: holdfast.v1.DeviceRecord.Trial
 	(*DeviceRecord_Connection)(nil),      // 6: holdfast.v1.DeviceRecord.Connection
 	(*DeviceRecord_Intents)(nil),         // 7: holdfast.v1.DeviceRecord.Intents
-	(*DeviceRecord_Intents_Erasure)(nil), // 8: holdfast.v1.DeviceRecord.Intents.Erasure
-	(*DeviceSelection)(nil),              // 9: holdfast.v1.DeviceSelection
+	(*DeviceRecord_Inheritance)(nil),     // 8: holdfast.v1.DeviceRecord.Inheritance
+	(*DeviceRecord_Intents_Erasure)(nil), // 9: holdfast.v1.DeviceRecord.Intents.Erasure
+	(*DeviceSelection)(nil),              // 10: holdfast.v1.DeviceSelection
 }
 var file_holdfast_v1_device_record_proto_depIdxs = []int32{
 	2,  // 0: holdfast.v1.DeviceRecord.desired:type_name -> holdfast.v1.DeviceRecord.Section
@@ -1311,14 +1421,15 @@ var file_holdfast_v1_device_record_proto_depIdxs = []int32{
 	4,  // 4: holdfast.v1.DeviceRecord.marks:type_name -> holdfast.v1.DeviceRecord.Mark
 	6,  // 5: holdfast.v1.DeviceRecord.connection:type_name -> holdfast.v1.DeviceRecord.Connection
 	7,  // 6: holdfast.v1.DeviceRecord.intents:type_name -> holdfast.v1.DeviceRecord.Intents
-	9,  // 7: holdfast.v1.DeviceSearch.selection:type_name -> holdfast.v1.DeviceSelection
-	5,  // 8: holdfast.v1.DeviceRecord.Mark.trial:type_name -> holdfast.v1.DeviceRecord.Trial
-	8,  // 9: holdfast.v1.DeviceRecord.Intents.erasures:type_name -> holdfast.v1.DeviceRecord.Intents.Erasure
-	10, // [10:10] is the sub-list for method output_type
-	10, // [10:10] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	8,  // 7: holdfast.v1.DeviceRecord.inheritance:type_name -> holdfast.v1.DeviceRecord.Inheritance
+	10, // 8: holdfast.v1.DeviceSearch.selection:type_name -> holdfast.v1.DeviceSelection
+	5,  // 9: holdfast.v1.DeviceRecord.Mark.trial:type_name -> holdfast.v1.DeviceRecord.Trial
+	9,  // 10: holdfast.v1.DeviceRecord.Intents.erasures:type_name -> holdfast.v1.DeviceRecord.Intents.Erasure
+	11, // [11:11] is the sub-list for method output_type
+	11, // [11:11] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_device_record_proto_init() }
@@ -1337,7 +1448,7 @@ func file_holdfast_v1_device_record_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_device_record_proto_rawDesc), len(file_holdfast_v1_device_record_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

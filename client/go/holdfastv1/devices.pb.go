@@ -1325,7 +1325,8 @@ type DevicesImportRequest struct {
 	// The document to store. Only these parts are used: each section's `json`, the `path` and `time_ms` of its `fields`,
 	// and `version`. A time applies to all fields at or below its path, where "" is the whole section, and fields without
 	// a time get the current time. Null values are dropped. The version can be at most 2^31 - 1, and defaults to 1. With
-	// `row_version`, `desired` is a row as in DeviceRow, and `row_deleted` is used too.
+	// `row_version`, `desired` is a row as in DeviceRow, and `row_deleted` is used too. The fields in `fallbacks`, and in
+	// `defaults` with `applies` and a `group`, stay inherited, and those in `unset` stay unset.
 	Document *DeviceDocument `protobuf:"bytes,3,opt,name=document,proto3" json:"document,omitempty"`
 	// What to do if the document already exists. If true, the sections that have `json` are replaced, the device receives
 	// the difference, and the version never decreases. If false, the document is left unchanged.
@@ -1707,9 +1708,16 @@ type DeviceDocument struct {
 	// JSON Pointers to fields that are out of sync although `delta` does not show them. Either a rollout or its undo
 	// deleted a value that the device may still be using, or the device went down after it reported the value.
 	Unconfirmed []string `protobuf:"bytes,18,rep,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
-	// The defaults that the device has from its groups, including those that do not apply. A desired field that is neither
-	// here nor in `rollouts` is the device's own. Returned whenever `rollouts` is.
-	Defaults      []*DeviceDefault `protobuf:"bytes,19,rep,name=defaults,proto3" json:"defaults,omitempty"`
+	// The defaults that the device has from its groups, including those that do not apply. A field has at most one, that
+	// of the group with the highest priority. A desired field that is not here, in `rollouts` or in `fallbacks` is the
+	// device's own. Returned whenever `rollouts` is.
+	Defaults []*DeviceDefault `protobuf:"bytes,19,rep,name=defaults,proto3" json:"defaults,omitempty"`
+	// JSON Pointers to the fields that were unset for this device, so that they get no default. Returned whenever
+	// `rollouts` is.
+	Unset []string `protobuf:"bytes,20,rep,name=unset,proto3" json:"unset,omitempty"`
+	// JSON Pointers to the fields that have what the device had reported before it got a value that it has lost again.
+	// Any default wins over them. Returned whenever `rollouts` is.
+	Fallbacks     []string `protobuf:"bytes,21,rep,name=fallbacks,proto3" json:"fallbacks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1856,6 +1864,20 @@ func (x *DeviceDocument) GetDefaults() []*DeviceDefault {
 	return nil
 }
 
+func (x *DeviceDocument) GetUnset() []string {
+	if x != nil {
+		return x.Unset
+	}
+	return nil
+}
+
+func (x *DeviceDocument) GetFallbacks() []string {
+	if x != nil {
+		return x.Fallbacks
+	}
+	return nil
+}
+
 // The value that a standing rollout gives a field of one device.
 type DeviceDefault struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1863,10 +1885,14 @@ type DeviceDefault struct {
 	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
 	// The value as JSON.
 	Value string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	// The name of the standing rollout.
+	// The rollout that gave the group this value, or else the group's name.
 	Rollout string `protobuf:"bytes,3,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	// False if the device has a value of its own, or the field was unset. A reset then makes the default apply.
-	Applies       bool `protobuf:"varint,4,opt,name=applies,proto3" json:"applies,omitempty"`
+	Applies bool `protobuf:"varint,4,opt,name=applies,proto3" json:"applies,omitempty"`
+	// The name of the group.
+	Group string `protobuf:"bytes,5,opt,name=group,proto3" json:"group,omitempty"`
+	// Human-readable: why the default is withheld, or why the device keeps it although no rule gives it. Usually empty.
+	Problem       string `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1927,6 +1953,20 @@ func (x *DeviceDefault) GetApplies() bool {
 		return x.Applies
 	}
 	return false
+}
+
+func (x *DeviceDefault) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *DeviceDefault) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
 }
 
 // What an MQTT bridge knows about a device's connection. It lags by a few seconds, or longer if many devices connect or
@@ -2189,9 +2229,11 @@ type DeviceSelection struct {
 	Differs bool `protobuf:"varint,4,opt,name=differs,proto3" json:"differs,omitempty"`
 	// Selects devices that have not been heard from for at least this many ms, or never. A device may be selected up to
 	// 30 s late, because contact is recorded only that often.
-	SilentMs      uint64 `protobuf:"varint,5,opt,name=silent_ms,json=silentMs,proto3" json:"silent_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	SilentMs uint64 `protobuf:"varint,5,opt,name=silent_ms,json=silentMs,proto3" json:"silent_ms,omitempty"`
+	// If true, selects only devices for which some DeviceDefault had a `problem` at their last write.
+	DefaultProblems bool `protobuf:"varint,6,opt,name=default_problems,json=defaultProblems,proto3" json:"default_problems,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *DeviceSelection) Reset() {
@@ -2257,6 +2299,13 @@ func (x *DeviceSelection) GetSilentMs() uint64 {
 		return x.SilentMs
 	}
 	return 0
+}
+
+func (x *DeviceSelection) GetDefaultProblems() bool {
+	if x != nil {
+		return x.DefaultProblems
+	}
+	return false
 }
 
 // A device is listed only if it satisfies all of the given criteria.
@@ -4121,7 +4170,7 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\x12DevicesGetResponse\x127\n" +
 	"\bdocument\x18\x01 \x01(\v2\x1b.holdfast.v1.DeviceDocumentR\bdocument\x12\x15\n" +
 	"\x06age_ms\x18\x02 \x01(\rR\x05ageMs\x12\x14\n" +
-	"\x05token\x18\x03 \x01(\fR\x05token\"\x84\x06\n" +
+	"\x05token\x18\x03 \x01(\fR\x05token\"\xb8\x06\n" +
 	"\x0eDeviceDocument\x12\x16\n" +
 	"\x06device\x18\x01 \x01(\tR\x06device\x124\n" +
 	"\adesired\x18\x02 \x01(\v2\x1a.holdfast.v1.DeviceSectionR\adesired\x126\n" +
@@ -4144,17 +4193,21 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"connection\x18\x11 \x01(\v2\x1d.holdfast.v1.DeviceConnectionR\n" +
 	"connection\x12 \n" +
 	"\vunconfirmed\x18\x12 \x03(\tR\vunconfirmed\x126\n" +
-	"\bdefaults\x18\x13 \x03(\v2\x1a.holdfast.v1.DeviceDefaultR\bdefaults\x1a;\n" +
+	"\bdefaults\x18\x13 \x03(\v2\x1a.holdfast.v1.DeviceDefaultR\bdefaults\x12\x14\n" +
+	"\x05unset\x18\x14 \x03(\tR\x05unset\x12\x1c\n" +
+	"\tfallbacks\x18\x15 \x03(\tR\tfallbacks\x1a;\n" +
 	"\rRolloutsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0e\n" +
 	"\f_row_versionB\x0e\n" +
-	"\f_row_deleted\"m\n" +
+	"\f_row_deleted\"\x9d\x01\n" +
 	"\rDeviceDefault\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x18\n" +
 	"\arollout\x18\x03 \x01(\tR\arollout\x12\x18\n" +
-	"\aapplies\x18\x04 \x01(\bR\aapplies\"\xa0\x01\n" +
+	"\aapplies\x18\x04 \x01(\bR\aapplies\x12\x14\n" +
+	"\x05group\x18\x05 \x01(\tR\x05group\x12\x18\n" +
+	"\aproblem\x18\x06 \x01(\tR\aproblem\"\xa0\x01\n" +
 	"\x10DeviceConnection\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x19\n" +
 	"\bsince_ms\x18\x02 \x01(\x04R\asinceMs\x12\x1a\n" +
@@ -4170,13 +4223,14 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\vDeviceField\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x17\n" +
-	"\atime_ms\x18\x03 \x01(\x04R\x06timeMs\"\xf3\x01\n" +
+	"\atime_ms\x18\x03 \x01(\x04R\x06timeMs\"\x9e\x02\n" +
 	"\x0fDeviceSelection\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12@\n" +
 	"\x06labels\x18\x02 \x03(\v2(.holdfast.v1.DeviceSelection.LabelsEntryR\x06labels\x12\x14\n" +
 	"\x05where\x18\x03 \x03(\tR\x05where\x12\x18\n" +
 	"\adiffers\x18\x04 \x01(\bR\adiffers\x12\x1b\n" +
-	"\tsilent_ms\x18\x05 \x01(\x04R\bsilentMs\x1a9\n" +
+	"\tsilent_ms\x18\x05 \x01(\x04R\bsilentMs\x12)\n" +
+	"\x10default_problems\x18\x06 \x01(\bR\x0fdefaultProblems\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xcc\x02\n" +

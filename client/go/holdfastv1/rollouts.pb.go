@@ -115,9 +115,13 @@ type RolloutPlan struct {
 	MaxFailuresPercent *float64 `protobuf:"fixed64,10,opt,name=max_failures_percent,json=maxFailuresPercent,proto3,oneof" json:"max_failures_percent,omitempty"`
 	// To be good, a device must also sync or report after the soak time, within the deadline.
 	HeardAgain bool `protobuf:"varint,11,opt,name=heard_again,json=heardAgain,proto3" json:"heard_again,omitempty"`
-	// Makes the values the defaults of a group: devices that match later get them too, and a device's own values
-	// win. The selection may use only `prefix` and `labels`, and `desired` must not contain null.
-	Standing      bool `protobuf:"varint,12,opt,name=standing,proto3" json:"standing,omitempty"`
+	// Changes the defaults of the group with this selection, or creates that group (see Groups). The selection may use only
+	// `prefix` and `labels`, and null in `desired` removes a default. With a canary of 100 %, the values count at once.
+	Standing bool `protobuf:"varint,12,opt,name=standing,proto3" json:"standing,omitempty"`
+	// With `standing`: the group's name. Default: that of the group with this selection, or else of the rollout.
+	Group string `protobuf:"bytes,13,opt,name=group,proto3" json:"group,omitempty"`
+	// With `standing`: the group's priority. Default: its present one, or 0. Changing it needs a canary of 100 %.
+	Priority      *int32 `protobuf:"zigzag32,14,opt,name=priority,proto3,oneof" json:"priority,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -245,6 +249,20 @@ func (x *RolloutPlan) GetStanding() bool {
 		return x.Standing
 	}
 	return false
+}
+
+func (x *RolloutPlan) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *RolloutPlan) GetPriority() int32 {
+	if x != nil && x.Priority != nil {
+		return *x.Priority
+	}
+	return 0
 }
 
 type isRolloutPlan_Canary interface {
@@ -1321,7 +1339,7 @@ var File_holdfast_v1_rollouts_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\n" +
-	"\x1aholdfast/v1/rollouts.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\x90\x04\n" +
+	"\x1aholdfast/v1/rollouts.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xd4\x04\n" +
 	"\vRolloutPlan\x12\x18\n" +
 	"\adesired\x18\x01 \x01(\tR\adesired\x12:\n" +
 	"\tselection\x18\x02 \x01(\v2\x1c.holdfast.v1.DeviceSelectionR\tselection\x12\x18\n" +
@@ -1337,14 +1355,17 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	" \x01(\x01H\x05R\x12maxFailuresPercent\x88\x01\x01\x12\x1f\n" +
 	"\vheard_again\x18\v \x01(\bR\n" +
 	"heardAgain\x12\x1a\n" +
-	"\bstanding\x18\f \x01(\bR\bstandingB\b\n" +
+	"\bstanding\x18\f \x01(\bR\bstanding\x12\x14\n" +
+	"\x05group\x18\r \x01(\tR\x05group\x12\x1f\n" +
+	"\bpriority\x18\x0e \x01(\x11H\x06R\bpriority\x88\x01\x01B\b\n" +
 	"\x06canaryB\t\n" +
 	"\a_growthB\a\n" +
 	"\x05_rateB\n" +
 	"\n" +
 	"\b_soak_msB\x0e\n" +
 	"\f_deadline_msB\x17\n" +
-	"\x15_max_failures_percent\"\xa1\x04\n" +
+	"\x15_max_failures_percentB\v\n" +
+	"\t_priority\"\xa1\x04\n" +
 	"\aRollout\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12,\n" +

@@ -143,6 +143,7 @@ class DeviceRecord(_message.Message):
         HAS_REFUSED_FIELD_NUMBER: _builtins.int
         IS_SUSPECT_FIELD_NUMBER: _builtins.int
         LABELS_FIELD_NUMBER: _builtins.int
+        GROUP_FIELD_NUMBER: _builtins.int
         id: _builtins.int
         """A hash of the job's id."""
         name: _builtins.str
@@ -183,6 +184,8 @@ class DeviceRecord(_message.Message):
         """The device has answered a value with one of its own, whoever has decided the field since."""
         is_suspect: _builtins.bool
         """The rollout was aborted while the device was not good, so a default that it loses must not return."""
+        group: _builtins.str
+        """Level 9. The group whose values the rollout changes. The mark is then a trial record, and has no predecessors."""
         @_builtins.property
         def trial(self) -> Global___DeviceRecord.Trial:
             """The trial of the rollout's values or, after an undo, of the restored values. Absent in a mark that was stored
@@ -218,10 +221,11 @@ class DeviceRecord(_message.Message):
             has_refused: _builtins.bool = ...,
             is_suspect: _builtins.bool = ...,
             labels: _abc.Iterable[_builtins.int] | None = ...,
+            group: _builtins.str = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "_owed_ms", b"_owed_ms", "_unproven", b"_unproven", "fetched_ms", b"fetched_ms", "given_ms", b"given_ms", "owed_ms", b"owed_ms", "trial", b"trial", "unproven", b"unproven"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "_owed_ms", b"_owed_ms", "_unproven", b"_unproven", "answered", b"answered", "covered", b"covered", "fallbacks", b"fallbacks", "fetched_ms", b"fetched_ms", "fields", b"fields", "given_ms", b"given_ms", "has_refused", b"has_refused", "id", b"id", "is_suspect", b"is_suspect", "knows_unsets", b"knows_unsets", "labels", b"labels", "listen_ms", b"listen_ms", "name", b"name", "owed_ms", b"owed_ms", "restored", b"restored", "restored_ms", b"restored_ms", "standing", b"standing", "step", b"step", "trial", b"trial", "unchanged", b"unchanged", "unproven", b"unproven", "withdrawn", b"withdrawn"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "_owed_ms", b"_owed_ms", "_unproven", b"_unproven", "answered", b"answered", "covered", b"covered", "fallbacks", b"fallbacks", "fetched_ms", b"fetched_ms", "fields", b"fields", "given_ms", b"given_ms", "group", b"group", "has_refused", b"has_refused", "id", b"id", "is_suspect", b"is_suspect", "knows_unsets", b"knows_unsets", "labels", b"labels", "listen_ms", b"listen_ms", "name", b"name", "owed_ms", b"owed_ms", "restored", b"restored", "restored_ms", b"restored_ms", "standing", b"standing", "step", b"step", "trial", b"trial", "unchanged", b"unchanged", "unproven", b"unproven", "withdrawn", b"withdrawn"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__fetched_ms: _TypeAlias = _typing.Literal["fetched_ms"]  # noqa: Y015
         _WhichOneofArgType__fetched_ms: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms"]  # noqa: Y015
@@ -391,6 +395,44 @@ class DeviceRecord(_message.Message):
         _WhichOneofArgType__initial_revision: _TypeAlias = _typing.Literal["_initial_revision", b"_initial_revision"]  # noqa: Y015
         def WhichOneof(self, oneof_group: _WhichOneofArgType__initial_revision) -> _WhichOneofReturnType__initial_revision | None: ...
 
+    @_typing.final
+    class Inheritance(_message.Message):
+        """Which parts of `desired` are not the device's own. All paths are JSON Pointers. See settings.py."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        INHERITED_FIELD_NUMBER: _builtins.int
+        UNSET_FIELD_NUMBER: _builtins.int
+        FALLBACKS_FIELD_NUMBER: _builtins.int
+        PROBLEMS_FIELD_NUMBER: _builtins.int
+        WINNERS_FIELD_NUMBER: _builtins.int
+        inherited: _builtins.str
+        """A JSON object with the inherited paths of each group. The name "" has the fallbacks that apply."""
+        unset: _builtins.str
+        """A JSON array of the paths that get no default."""
+        fallbacks: _builtins.str
+        """A JSON object with what the device had reported at each path before it got a default. Null: it may still report a
+        default that it has lost.
+        """
+        problems: _builtins.str
+        """A JSON object that says for each group why the device differs from its rule."""
+        winners: _builtins.str
+        """A JSON object with the group that gave each path in 0.7.0, although an older one has the same priority."""
+        def __init__(
+            self,
+            *,
+            inherited: _builtins.str = ...,
+            unset: _builtins.str = ...,
+            fallbacks: _builtins.str = ...,
+            problems: _builtins.str = ...,
+            winners: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["fallbacks", b"fallbacks", "inherited", b"inherited", "problems", b"problems", "unset", b"unset", "winners", b"winners"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     CREATED_MS_FIELD_NUMBER: _builtins.int
     HEARD_MS_FIELD_NUMBER: _builtins.int
     DESIRED_FIELD_NUMBER: _builtins.int
@@ -415,6 +457,7 @@ class DeviceRecord(_message.Message):
     ROW_DELETED_FIELD_NUMBER: _builtins.int
     ROW_HAS_LABELS_FIELD_NUMBER: _builtins.int
     FORMER_HOMES_FIELD_NUMBER: _builtins.int
+    INHERITANCE_FIELD_NUMBER: _builtins.int
     created_ms: _builtins.int
     heard_ms: _builtins.int
     version: _builtins.int
@@ -475,6 +518,10 @@ class DeviceRecord(_message.Message):
         them has no other settings than the document's.
         """
 
+    @_builtins.property
+    def inheritance(self) -> Global___DeviceRecord.Inheritance:
+        """Level 9."""
+
     def __init__(
         self,
         *,
@@ -502,10 +549,11 @@ class DeviceRecord(_message.Message):
         row_deleted: _builtins.bool | None = ...,
         row_has_labels: _builtins.bool = ...,
         former_homes: _abc.Iterable[_builtins.int] | None = ...,
+        inheritance: Global___DeviceRecord.Inheritance | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_deleted", b"_row_deleted", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "desired", b"desired", "heard_ms", b"heard_ms", "intents", b"intents", "labels", b"labels", "reported", b"reported", "row_deleted", b"row_deleted", "row_revision", b"row_revision", "row_version", b"row_version"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_deleted", b"_row_deleted", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "desired", b"desired", "heard_ms", b"heard_ms", "inheritance", b"inheritance", "intents", b"intents", "labels", b"labels", "reported", b"reported", "row_deleted", b"row_deleted", "row_revision", b"row_revision", "row_version", b"row_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_deleted", b"_row_deleted", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "former_homes", b"former_homes", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "intents", b"intents", "is_partial", b"is_partial", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "row_deleted", b"row_deleted", "row_has_labels", b"row_has_labels", "row_revision", b"row_revision", "row_version", b"row_version", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "stays_plain", b"stays_plain", "unsealed_until", b"unsealed_until", "unsent_revisions", b"unsent_revisions", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "_row_deleted", b"_row_deleted", "_row_revision", b"_row_revision", "_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "former_homes", b"former_homes", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "inheritance", b"inheritance", "intents", b"intents", "is_partial", b"is_partial", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "row_deleted", b"row_deleted", "row_has_labels", b"row_has_labels", "row_revision", b"row_revision", "row_version", b"row_version", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "stays_plain", b"stays_plain", "unsealed_until", b"unsealed_until", "unsent_revisions", b"unsent_revisions", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__heard_ms: _TypeAlias = _typing.Literal["heard_ms"]  # noqa: Y015
     _WhichOneofArgType__heard_ms: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms"]  # noqa: Y015

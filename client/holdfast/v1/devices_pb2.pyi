@@ -610,7 +610,8 @@ class DevicesImportRequest(_message.Message):
         """The document to store. Only these parts are used: each section's `json`, the `path` and `time_ms` of its `fields`,
         and `version`. A time applies to all fields at or below its path, where "" is the whole section, and fields without
         a time get the current time. Null values are dropped. The version can be at most 2^31 - 1, and defaults to 1. With
-        `row_version`, `desired` is a row as in DeviceRow, and `row_deleted` is used too.
+        `row_version`, `desired` is a row as in DeviceRow, and `row_deleted` is used too. The fields in `fallbacks`, and in
+        `defaults` with `applies` and a `group`, stay inherited, and those in `unset` stay unset.
         """
 
     def __init__(
@@ -854,6 +855,8 @@ class DeviceDocument(_message.Message):
     CONNECTION_FIELD_NUMBER: _builtins.int
     UNCONFIRMED_FIELD_NUMBER: _builtins.int
     DEFAULTS_FIELD_NUMBER: _builtins.int
+    UNSET_FIELD_NUMBER: _builtins.int
+    FALLBACKS_FIELD_NUMBER: _builtins.int
     device: _builtins.str
     """The device's name."""
     delta: _builtins.str
@@ -915,8 +918,21 @@ class DeviceDocument(_message.Message):
 
     @_builtins.property
     def defaults(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceDefault]:
-        """The defaults that the device has from its groups, including those that do not apply. A desired field that is neither
-        here nor in `rollouts` is the device's own. Returned whenever `rollouts` is.
+        """The defaults that the device has from its groups, including those that do not apply. A field has at most one, that
+        of the group with the highest priority. A desired field that is not here, in `rollouts` or in `fallbacks` is the
+        device's own. Returned whenever `rollouts` is.
+        """
+
+    @_builtins.property
+    def unset(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """JSON Pointers to the fields that were unset for this device, so that they get no default. Returned whenever
+        `rollouts` is.
+        """
+
+    @_builtins.property
+    def fallbacks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """JSON Pointers to the fields that have what the device had reported before it got a value that it has lost again.
+        Any default wins over them. Returned whenever `rollouts` is.
         """
 
     def __init__(
@@ -938,10 +954,12 @@ class DeviceDocument(_message.Message):
         connection: Global___DeviceConnection | None = ...,
         unconfirmed: _abc.Iterable[_builtins.str] | None = ...,
         defaults: _abc.Iterable[Global___DeviceDefault] | None = ...,
+        unset: _abc.Iterable[_builtins.str] | None = ...,
+        fallbacks: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_row_deleted", b"_row_deleted", "_row_version", b"_row_version", "connection", b"connection", "desired", b"desired", "labels", b"labels", "reported", b"reported", "row_deleted", b"row_deleted", "row_version", b"row_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_row_deleted", b"_row_deleted", "_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "defaults", b"defaults", "delta", b"delta", "desired", b"desired", "device", b"device", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "labels", b"labels", "reported", b"reported", "rollouts", b"rollouts", "row_deleted", b"row_deleted", "row_version", b"row_version", "unconfirmed", b"unconfirmed", "unfetched", b"unfetched", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_row_deleted", b"_row_deleted", "_row_version", b"_row_version", "connection", b"connection", "created_ms", b"created_ms", "defaults", b"defaults", "delta", b"delta", "desired", b"desired", "device", b"device", "fallbacks", b"fallbacks", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "labels", b"labels", "reported", b"reported", "rollouts", b"rollouts", "row_deleted", b"row_deleted", "row_version", b"row_version", "unconfirmed", b"unconfirmed", "unfetched", b"unfetched", "unset", b"unset", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__row_deleted: _TypeAlias = _typing.Literal["row_deleted"]  # noqa: Y015
     _WhichOneofArgType__row_deleted: _TypeAlias = _typing.Literal["_row_deleted", b"_row_deleted"]  # noqa: Y015
@@ -964,14 +982,20 @@ class DeviceDefault(_message.Message):
     VALUE_FIELD_NUMBER: _builtins.int
     ROLLOUT_FIELD_NUMBER: _builtins.int
     APPLIES_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
     path: _builtins.str
     """A JSON Pointer into `desired`."""
     value: _builtins.str
     """The value as JSON."""
     rollout: _builtins.str
-    """The name of the standing rollout."""
+    """The rollout that gave the group this value, or else the group's name."""
     applies: _builtins.bool
     """False if the device has a value of its own, or the field was unset. A reset then makes the default apply."""
+    group: _builtins.str
+    """The name of the group."""
+    problem: _builtins.str
+    """Human-readable: why the default is withheld, or why the device keeps it although no rule gives it. Usually empty."""
     def __init__(
         self,
         *,
@@ -979,10 +1003,12 @@ class DeviceDefault(_message.Message):
         value: _builtins.str = ...,
         rollout: _builtins.str = ...,
         applies: _builtins.bool = ...,
+        group: _builtins.str = ...,
+        problem: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applies", b"applies", "path", b"path", "rollout", b"rollout", "value", b"value"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applies", b"applies", "group", b"group", "path", b"path", "problem", b"problem", "rollout", b"rollout", "value", b"value"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1134,6 +1160,7 @@ class DeviceSelection(_message.Message):
     WHERE_FIELD_NUMBER: _builtins.int
     DIFFERS_FIELD_NUMBER: _builtins.int
     SILENT_MS_FIELD_NUMBER: _builtins.int
+    DEFAULT_PROBLEMS_FIELD_NUMBER: _builtins.int
     prefix: _builtins.str
     """Selects devices whose name begins with this prefix. Default: all devices."""
     differs: _builtins.bool
@@ -1142,6 +1169,8 @@ class DeviceSelection(_message.Message):
     """Selects devices that have not been heard from for at least this many ms, or never. A device may be selected up to
     30 s late, because contact is recorded only that often.
     """
+    default_problems: _builtins.bool
+    """If true, selects only devices for which some DeviceDefault had a `problem` at their last write."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Selects devices that have all of these labels, with these values."""
@@ -1172,10 +1201,11 @@ class DeviceSelection(_message.Message):
         where: _abc.Iterable[_builtins.str] | None = ...,
         differs: _builtins.bool = ...,
         silent_ms: _builtins.int = ...,
+        default_problems: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["differs", b"differs", "labels", b"labels", "prefix", b"prefix", "silent_ms", b"silent_ms", "where", b"where"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["default_problems", b"default_problems", "differs", b"differs", "labels", b"labels", "prefix", b"prefix", "silent_ms", b"silent_ms", "where", b"where"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -38,6 +38,8 @@ class RolloutPlan(_message.Message):
     MAX_FAILURES_PERCENT_FIELD_NUMBER: _builtins.int
     HEARD_AGAIN_FIELD_NUMBER: _builtins.int
     STANDING_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    PRIORITY_FIELD_NUMBER: _builtins.int
     desired: _builtins.str
     """A JSON merge patch for `desired`, without empty objects."""
     canary_percent: _builtins.float
@@ -63,9 +65,13 @@ class RolloutPlan(_message.Message):
     heard_again: _builtins.bool
     """To be good, a device must also sync or report after the soak time, within the deadline."""
     standing: _builtins.bool
-    """Makes the values the defaults of a group: devices that match later get them too, and a device's own values
-    win. The selection may use only `prefix` and `labels`, and `desired` must not contain null.
+    """Changes the defaults of the group with this selection, or creates that group (see Groups). The selection may use only
+    `prefix` and `labels`, and null in `desired` removes a default. With a canary of 100 %, the values count at once.
     """
+    group: _builtins.str
+    """With `standing`: the group's name. Default: that of the group with this selection, or else of the rollout."""
+    priority: _builtins.int
+    """With `standing`: the group's priority. Default: its present one, or 0. Changing it needs a canary of 100 %."""
     @_builtins.property
     def selection(self) -> _devices_pb2.DeviceSelection:
         """Must have a criterion, unless you give `devices` or RolloutsStartRequest.all_devices."""
@@ -89,10 +95,12 @@ class RolloutPlan(_message.Message):
         max_failures_percent: _builtins.float | None = ...,
         heard_again: _builtins.bool = ...,
         standing: _builtins.bool = ...,
+        group: _builtins.str = ...,
+        priority: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_deadline_ms", b"_deadline_ms", "_growth", b"_growth", "_max_failures_percent", b"_max_failures_percent", "_rate", b"_rate", "_soak_ms", b"_soak_ms", "canary", b"canary", "canary_devices", b"canary_devices", "canary_percent", b"canary_percent", "deadline_ms", b"deadline_ms", "growth", b"growth", "max_failures_percent", b"max_failures_percent", "rate", b"rate", "selection", b"selection", "soak_ms", b"soak_ms"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_deadline_ms", b"_deadline_ms", "_growth", b"_growth", "_max_failures_percent", b"_max_failures_percent", "_priority", b"_priority", "_rate", b"_rate", "_soak_ms", b"_soak_ms", "canary", b"canary", "canary_devices", b"canary_devices", "canary_percent", b"canary_percent", "deadline_ms", b"deadline_ms", "growth", b"growth", "max_failures_percent", b"max_failures_percent", "priority", b"priority", "rate", b"rate", "selection", b"selection", "soak_ms", b"soak_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deadline_ms", b"_deadline_ms", "_growth", b"_growth", "_max_failures_percent", b"_max_failures_percent", "_rate", b"_rate", "_soak_ms", b"_soak_ms", "canary", b"canary", "canary_devices", b"canary_devices", "canary_percent", b"canary_percent", "deadline_ms", b"deadline_ms", "desired", b"desired", "devices", b"devices", "growth", b"growth", "heard_again", b"heard_again", "max_failures_percent", b"max_failures_percent", "rate", b"rate", "selection", b"selection", "soak_ms", b"soak_ms", "standing", b"standing"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deadline_ms", b"_deadline_ms", "_growth", b"_growth", "_max_failures_percent", b"_max_failures_percent", "_priority", b"_priority", "_rate", b"_rate", "_soak_ms", b"_soak_ms", "canary", b"canary", "canary_devices", b"canary_devices", "canary_percent", b"canary_percent", "deadline_ms", b"deadline_ms", "desired", b"desired", "devices", b"devices", "group", b"group", "growth", b"growth", "heard_again", b"heard_again", "max_failures_percent", b"max_failures_percent", "priority", b"priority", "rate", b"rate", "selection", b"selection", "soak_ms", b"soak_ms", "standing", b"standing"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__deadline_ms: _TypeAlias = _typing.Literal["deadline_ms"]  # noqa: Y015
     _WhichOneofArgType__deadline_ms: _TypeAlias = _typing.Literal["_deadline_ms", b"_deadline_ms"]  # noqa: Y015
@@ -100,6 +108,8 @@ class RolloutPlan(_message.Message):
     _WhichOneofArgType__growth: _TypeAlias = _typing.Literal["_growth", b"_growth"]  # noqa: Y015
     _WhichOneofReturnType__max_failures_percent: _TypeAlias = _typing.Literal["max_failures_percent"]  # noqa: Y015
     _WhichOneofArgType__max_failures_percent: _TypeAlias = _typing.Literal["_max_failures_percent", b"_max_failures_percent"]  # noqa: Y015
+    _WhichOneofReturnType__priority: _TypeAlias = _typing.Literal["priority"]  # noqa: Y015
+    _WhichOneofArgType__priority: _TypeAlias = _typing.Literal["_priority", b"_priority"]  # noqa: Y015
     _WhichOneofReturnType__rate: _TypeAlias = _typing.Literal["rate"]  # noqa: Y015
     _WhichOneofArgType__rate: _TypeAlias = _typing.Literal["_rate", b"_rate"]  # noqa: Y015
     _WhichOneofReturnType__soak_ms: _TypeAlias = _typing.Literal["soak_ms"]  # noqa: Y015
@@ -112,6 +122,8 @@ class RolloutPlan(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__growth) -> _WhichOneofReturnType__growth | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__max_failures_percent) -> _WhichOneofReturnType__max_failures_percent | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__priority) -> _WhichOneofReturnType__priority | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__rate) -> _WhichOneofReturnType__rate | None: ...
     @_typing.overload

@@ -29,13 +29,13 @@ class Inputs:
 
     Attributes:
         has_turn: Whether other work has just run, so that the present computation may be long.
-        rules: The rules for the present computation. A writer sets those of its shard.
+        rules, groups: Those for the present computation. A writer sets the ones of its shard.
     """
 
     has_turn = False
 
     def __init__(self, store: Store) -> None:
-        self.store, self.rules = store, store.rules
+        self.store, self.rules, self.groups = store, store.rules, store.groups
         self._known: dict[Hashable, Any] = {}
         self._fetching: dict[Hashable, asyncio.Event] = {}
 

@@ -10,6 +10,7 @@ from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast._shared.device_rules import DELETED_MS, DeviceRules
 from holdfast._shared.documents import connections, patches
 from holdfast._shared.documents.document import VERSION_MAX, Document
+from holdfast._shared.documents.groups import Groups
 from holdfast._shared.documents.home import Home
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason
 from holdfast.keys import KeyRange
@@ -46,6 +47,10 @@ class Store(Protocol):
     @property
     def rules(self) -> DeviceRules:
         """The namespace's rules, as far as they are known here."""
+
+    @property
+    def groups(self) -> Groups:
+        """The namespace's groups, as far as they are known here."""
 
     @property
     def is_hashed(self) -> bool:
