@@ -63,6 +63,15 @@ def _without_values(method: str, request: Any) -> Any:
         _strip_plan(request.plan)
         if request.ByteSize() > REQUEST_BYTES_MAX:  # a long list would leave the record without any fields
             request.plan.ClearField("devices")
+    elif method == "Groups/Apply":
+        request = deepcopy(request)
+        _strip_plan(request.stages)
+        for group in request.groups:
+            group.ClearField("values")
+            group.ClearField("candidates")
+            _strip_selection(group)
+        if request.ByteSize() > REQUEST_BYTES_MAX:
+            request.ClearField("groups")
     elif method == "Access/RevokeCertificate":
         request = deepcopy(request)
         request.ClearField("earlier_than")
@@ -77,6 +86,10 @@ def _without_values(method: str, request: Any) -> Any:
 def _strip_plan(plan: Any) -> None:
     plan.ClearField("desired")
     plan.devices[:] = [logged_device(name) for name in plan.devices]
-    if plan.HasField("selection"):
-        plan.selection.ClearField("where")
-        plan.selection.labels.update(dict.fromkeys(plan.selection.labels, "***"))
+    _strip_selection(plan)
+
+
+def _strip_selection(owner: Any) -> None:
+    if owner.HasField("selection"):
+        owner.selection.ClearField("where")
+        owner.selection.labels.update(dict.fromkeys(owner.selection.labels, "***"))

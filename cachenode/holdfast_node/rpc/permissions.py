@@ -66,6 +66,7 @@ _FOR_NAMESPACE_READERS: Final = frozenset(("Placement/GetNamespaceFigures", "Pla
 _NOT_RECORDED: Final = _FOR_ANY_USER | _OF_MIRROR_JOBS | _FOR_MONITORS | _FOR_NAMESPACE_READERS | {
     "Access/GetAccess", "Access/ListUsers", "Access/ListRoles", "Access/ListTokens", "Access/ListRevocations",
     "Backup/WriteRecords", "Rollouts/Get", "Rollouts/List", "Rollouts/Survey", "Rollouts/Step",
+    "Groups/List", "Groups/Get",
 }  # fmt: skip
 
 
@@ -98,7 +99,7 @@ def _lacking(grants: Grants, method: str, request: Any) -> str:
 
 def _administers(grants: Grants, method: str, request: Any) -> bool:
     """Returns whether the method concerns one namespace, which the caller administers."""
-    if method.startswith(("Mirrors/", "Rollouts/", "Tables/")):
+    if method.startswith(("Groups/", "Mirrors/", "Rollouts/", "Tables/")):
         return grants.administers(request.namespace or DEFAULT_NAMESPACE)
     if method == "Access/ListRevocations":
         return bool(request.namespace) and grants.administers(request.namespace)

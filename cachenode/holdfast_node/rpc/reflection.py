@@ -25,6 +25,7 @@ from holdfast.v1 import (
     changes_pb2,
     cluster_pb2,
     devices_pb2,
+    groups_pb2,
     mirrors_pb2,
     placement_pb2,
     recovery_pb2,
@@ -62,6 +63,7 @@ def _servicer() -> Any:
         recovery_pb2,
         mirrors_pb2,
         rollouts_pb2,
+        groups_pb2,
         tables_pb2,
         tracing_pb2,
     )

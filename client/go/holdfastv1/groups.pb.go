@@ -38,8 +38,8 @@ type DeviceGroup struct {
 	Values string `protobuf:"bytes,5,opt,name=values,proto3" json:"values,omitempty"`
 	// In responses: the changes that only some members have, oldest first.
 	Candidates []*DeviceGroupCandidate `protobuf:"bytes,6,rep,name=candidates,proto3" json:"candidates,omitempty"`
-	// In responses: the values are left out, because the caller may not read all members.
-	HidesValues   bool `protobuf:"varint,7,opt,name=hides_values,json=hidesValues,proto3" json:"hides_values,omitempty"`
+	// In responses: of two groups with one priority, that with the lower number is older, and wins.
+	Number        uint64 `protobuf:"varint,7,opt,name=number,proto3" json:"number,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -116,11 +116,11 @@ func (x *DeviceGroup) GetCandidates() []*DeviceGroupCandidate {
 	return nil
 }
 
-func (x *DeviceGroup) GetHidesValues() bool {
+func (x *DeviceGroup) GetNumber() uint64 {
 	if x != nil {
-		return x.HidesValues
+		return x.Number
 	}
-	return false
+	return 0
 }
 
 type DeviceGroupCandidate struct {
@@ -446,7 +446,7 @@ func (x *GroupsGetResponse) GetGroup() *DeviceGroup {
 type GroupsApplyRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// The groups as they should be. A group loses the values that are not given here.
+	// The groups as they should be. A group loses the values that are not given here. New ones are created in this order.
 	Groups []*DeviceGroup `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
 	// The canary, the rate and the other rules of the rollouts. Leave out `desired`, `selection`, `devices`, `standing`,
 	// `group` and `priority`. With a canary of 100 %, the values count at once. Only then can a priority be changed.
@@ -706,7 +706,7 @@ var File_holdfast_v1_groups_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_groups_proto_rawDesc = "" +
 	"\n" +
-	"\x18holdfast/v1/groups.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\x1a\x1aholdfast/v1/rollouts.proto\"\x98\x02\n" +
+	"\x18holdfast/v1/groups.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\x1a\x1aholdfast/v1/rollouts.proto\"\x8d\x02\n" +
 	"\vDeviceGroup\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12:\n" +
 	"\tselection\x18\x02 \x01(\v2\x1c.holdfast.v1.DeviceSelectionR\tselection\x12\x1f\n" +
@@ -716,8 +716,8 @@ const file_holdfast_v1_groups_proto_rawDesc = "" +
 	"\x06values\x18\x05 \x01(\tR\x06values\x12A\n" +
 	"\n" +
 	"candidates\x18\x06 \x03(\v2!.holdfast.v1.DeviceGroupCandidateR\n" +
-	"candidates\x12!\n" +
-	"\fhides_values\x18\a \x01(\bR\vhidesValues\"`\n" +
+	"candidates\x12\x16\n" +
+	"\x06number\x18\a \x01(\x04R\x06number\"`\n" +
 	"\x14DeviceGroupCandidate\x12\x18\n" +
 	"\arollout\x18\x01 \x01(\tR\arollout\x12\x14\n" +
 	"\x05patch\x18\x02 \x01(\tR\x05patch\x12\x18\n" +

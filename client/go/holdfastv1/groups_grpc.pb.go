@@ -40,9 +40,11 @@ type GroupsClient interface {
 	// Returns one group. An unknown `name` returns INVALID.
 	Get(ctx context.Context, in *GroupsGetRequest, opts ...grpc.CallOption) (*GroupsGetResponse, error)
 	// Creates or changes groups, all or none. Each group that differs gets a rollout, which stages the difference among its
-	// members. The call examines those members, so allow it several minutes (at most 10).
+	// members. The call examines those members, so allow it several minutes (at most 10). It is refused for the same causes
+	// as Rollouts.Start. A group whose running rollout is already staging the given values is returned with that rollout.
 	Apply(ctx context.Context, in *GroupsApplyRequest, opts ...grpc.CallOption) (*GroupsApplyResponse, error)
-	// Deletes a group at once. Its members lose its values, and undoing the rollout in the response brings it back.
+	// Deletes a group at once. Its members lose its values, and undoing the rollout in the response brings it back. It
+	// returns INVALID while a change of the group is being tried.
 	Delete(ctx context.Context, in *GroupsDeleteRequest, opts ...grpc.CallOption) (*GroupsDeleteResponse, error)
 }
 
@@ -107,9 +109,11 @@ type GroupsServer interface {
 	// Returns one group. An unknown `name` returns INVALID.
 	Get(context.Context, *GroupsGetRequest) (*GroupsGetResponse, error)
 	// Creates or changes groups, all or none. Each group that differs gets a rollout, which stages the difference among its
-	// members. The call examines those members, so allow it several minutes (at most 10).
+	// members. The call examines those members, so allow it several minutes (at most 10). It is refused for the same causes
+	// as Rollouts.Start. A group whose running rollout is already staging the given values is returned with that rollout.
 	Apply(context.Context, *GroupsApplyRequest) (*GroupsApplyResponse, error)
-	// Deletes a group at once. Its members lose its values, and undoing the rollout in the response brings it back.
+	// Deletes a group at once. Its members lose its values, and undoing the rollout in the response brings it back. It
+	// returns INVALID while a change of the group is being tried.
 	Delete(context.Context, *GroupsDeleteRequest) (*GroupsDeleteResponse, error)
 	mustEmbedUnimplementedGroupsServer()
 }

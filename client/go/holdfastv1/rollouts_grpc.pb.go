@@ -45,7 +45,11 @@ type RolloutsClient interface {
 	//	"selection"    it is empty without `all_devices`, or no device matches
 	//	"devices"      a listed device does not exist
 	//	"desired/..."  the result would violate the schema or a limit for some device
-	//	"overlap"      a rollout that has not ended sets one of these fields for one of these devices
+	//	"overlap"      a rollout that has not ended sets one of these fields for one of these devices, or another
+	//	               group of the same priority does
+	//	"canary"       the group has members, but none would try the change
+	//	"group"        the name belongs to a group with another selection, or the selection to another group
+	//	"priority"     it can change only with a canary of 100 %
 	//	"name"         a job already has this name
 	Start(ctx context.Context, in *RolloutsStartRequest, opts ...grpc.CallOption) (*RolloutsStartResponse, error)
 	// Returns the state and progress of one rollout.
@@ -53,7 +57,7 @@ type RolloutsClient interface {
 	// Lists the rollouts of one namespace, or of all namespaces.
 	List(ctx context.Context, in *RolloutsListRequest, opts ...grpc.CallOption) (*RolloutsListResponse, error)
 	// Pauses, resumes, aborts or undoes a rollout. The call returns immediately, so poll Get until `state` shows that
-	// the worker has finished.
+	// the worker has finished. After the abort or undo of a standing rollout, every sync obeys as soon as it has returned.
 	Change(ctx context.Context, in *RolloutsChangeRequest, opts ...grpc.CallOption) (*RolloutsChangeResponse, error)
 	// Examines a rollout's devices now, and returns their verdicts in pages.
 	Survey(ctx context.Context, in *RolloutsSurveyRequest, opts ...grpc.CallOption) (*RolloutsSurveyResponse, error)
@@ -145,7 +149,11 @@ type RolloutsServer interface {
 	//	"selection"    it is empty without `all_devices`, or no device matches
 	//	"devices"      a listed device does not exist
 	//	"desired/..."  the result would violate the schema or a limit for some device
-	//	"overlap"      a rollout that has not ended sets one of these fields for one of these devices
+	//	"overlap"      a rollout that has not ended sets one of these fields for one of these devices, or another
+	//	               group of the same priority does
+	//	"canary"       the group has members, but none would try the change
+	//	"group"        the name belongs to a group with another selection, or the selection to another group
+	//	"priority"     it can change only with a canary of 100 %
 	//	"name"         a job already has this name
 	Start(context.Context, *RolloutsStartRequest) (*RolloutsStartResponse, error)
 	// Returns the state and progress of one rollout.
@@ -153,7 +161,7 @@ type RolloutsServer interface {
 	// Lists the rollouts of one namespace, or of all namespaces.
 	List(context.Context, *RolloutsListRequest) (*RolloutsListResponse, error)
 	// Pauses, resumes, aborts or undoes a rollout. The call returns immediately, so poll Get until `state` shows that
-	// the worker has finished.
+	// the worker has finished. After the abort or undo of a standing rollout, every sync obeys as soon as it has returned.
 	Change(context.Context, *RolloutsChangeRequest) (*RolloutsChangeResponse, error)
 	// Examines a rollout's devices now, and returns their verdicts in pages.
 	Survey(context.Context, *RolloutsSurveyRequest) (*RolloutsSurveyResponse, error)

@@ -13,6 +13,7 @@ from holdfast.v1 import access_pb2 as access
 from holdfast.v1 import backup_pb2 as backup
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import cluster_pb2 as cluster
+from holdfast.v1 import groups_pb2 as groups
 from holdfast.v1 import mirrors_pb2 as mirrors
 from holdfast.v1 import placement_pb2 as placement
 from holdfast.v1 import recovery_pb2 as recovery
@@ -156,6 +157,11 @@ class Admin(ABC):
     rollouts_change = Change(rollouts.RolloutsChangeRequest, rollouts.RolloutsChangeResponse)
     rollouts_survey = Query(rollouts.RolloutsSurveyRequest, rollouts.RolloutsSurveyResponse)
     rollouts_step = DeduplicatedChange(rollouts.RolloutsStepRequest, rollouts.RolloutsStepResponse)
+
+    groups_list = Query(groups.GroupsListRequest, groups.GroupsListResponse)
+    groups_get = Query(groups.GroupsGetRequest, groups.GroupsGetResponse)
+    groups_apply = Change(groups.GroupsApplyRequest, groups.GroupsApplyResponse)
+    groups_delete = Change(groups.GroupsDeleteRequest, groups.GroupsDeleteResponse)
 
     tables_claim = Change(tables.TablesClaimRequest, tables.TablesClaimResponse)
     tables_release = Change(tables.TablesReleaseRequest, tables.TablesReleaseResponse)

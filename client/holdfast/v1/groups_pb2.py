@@ -16,7 +16,7 @@ from holdfast.v1 import devices_pb2 as holdfast_dot_v1_dot_devices__pb2
 from holdfast.v1 import rollouts_pb2 as holdfast_dot_v1_dot_rollouts__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18holdfast/v1/groups.proto\x12\x0bholdfast.v1\x1a\x19holdfast/v1/devices.proto\x1a\x1aholdfast/v1/rollouts.proto\"\xd0\x01\n\x0b\x44\x65viceGroup\x12\x0c\n\x04name\x18\x01 \x01(\t\x12/\n\tselection\x18\x02 \x01(\x0b\x32\x1c.holdfast.v1.DeviceSelection\x12\x13\n\x0b\x61ll_devices\x18\x03 \x01(\x08\x12\x10\n\x08priority\x18\x04 \x01(\x11\x12\x0e\n\x06values\x18\x05 \x01(\t\x12\x35\n\ncandidates\x18\x06 \x03(\x0b\x32!.holdfast.v1.DeviceGroupCandidate\x12\x14\n\x0chides_values\x18\x07 \x01(\x08\"G\n\x14\x44\x65viceGroupCandidate\x12\x0f\n\x07rollout\x18\x01 \x01(\t\x12\r\n\x05patch\x18\x02 \x01(\t\x12\x0f\n\x07\x61\x62orted\x18\x03 \x01(\x08\"\x9f\x01\n\x15\x44\x65viceGroupDifference\x12\x0c\n\x04name\x18\x01 \x01(\t\x12(\n\x06\x62\x65\x66ore\x18\x02 \x01(\x0b\x32\x18.holdfast.v1.DeviceGroup\x12\'\n\x05\x61\x66ter\x18\x03 \x01(\x0b\x32\x18.holdfast.v1.DeviceGroup\x12%\n\x07rollout\x18\x04 \x01(\x0b\x32\x14.holdfast.v1.Rollout\"&\n\x11GroupsListRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\">\n\x12GroupsListResponse\x12(\n\x06groups\x18\x01 \x03(\x0b\x32\x18.holdfast.v1.DeviceGroup\"3\n\x10GroupsGetRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"<\n\x11GroupsGetResponse\x12\'\n\x05group\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.DeviceGroup\"\xaf\x01\n\x12GroupsApplyRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12(\n\x06groups\x18\x02 \x03(\x0b\x32\x18.holdfast.v1.DeviceGroup\x12(\n\x06stages\x18\x03 \x01(\x0b\x32\x18.holdfast.v1.RolloutPlan\x12\r\n\x05prune\x18\x04 \x01(\x08\x12\x0f\n\x07\x64ry_run\x18\x05 \x01(\x08\x12\x12\n\nrequest_id\x18\x06 \x01(\t\"a\n\x13GroupsApplyResponse\x12\x37\n\x0b\x64ifferences\x18\x01 \x03(\x0b\x32\".holdfast.v1.DeviceGroupDifference\x12\x11\n\tunchanged\x18\x02 \x01(\r\"[\n\x13GroupsDeleteRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0f\n\x07\x64ry_run\x18\x03 \x01(\x08\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"N\n\x14GroupsDeleteResponse\x12\x36\n\ndifference\x18\x01 \x01(\x0b\x32\".holdfast.v1.DeviceGroupDifference2\xb2\x02\n\x06Groups\x12G\n\x04List\x12\x1e.holdfast.v1.GroupsListRequest\x1a\x1f.holdfast.v1.GroupsListResponse\x12\x44\n\x03Get\x12\x1d.holdfast.v1.GroupsGetRequest\x1a\x1e.holdfast.v1.GroupsGetResponse\x12J\n\x05\x41pply\x12\x1f.holdfast.v1.GroupsApplyRequest\x1a .holdfast.v1.GroupsApplyResponse\x12M\n\x06\x44\x65lete\x12 .holdfast.v1.GroupsDeleteRequest\x1a!.holdfast.v1.GroupsDeleteResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18holdfast/v1/groups.proto\x12\x0bholdfast.v1\x1a\x19holdfast/v1/devices.proto\x1a\x1aholdfast/v1/rollouts.proto\"\xca\x01\n\x0b\x44\x65viceGroup\x12\x0c\n\x04name\x18\x01 \x01(\t\x12/\n\tselection\x18\x02 \x01(\x0b\x32\x1c.holdfast.v1.DeviceSelection\x12\x13\n\x0b\x61ll_devices\x18\x03 \x01(\x08\x12\x10\n\x08priority\x18\x04 \x01(\x11\x12\x0e\n\x06values\x18\x05 \x01(\t\x12\x35\n\ncandidates\x18\x06 \x03(\x0b\x32!.holdfast.v1.DeviceGroupCandidate\x12\x0e\n\x06number\x18\x07 \x01(\x04\"G\n\x14\x44\x65viceGroupCandidate\x12\x0f\n\x07rollout\x18\x01 \x01(\t\x12\r\n\x05patch\x18\x02 \x01(\t\x12\x0f\n\x07\x61\x62orted\x18\x03 \x01(\x08\"\x9f\x01\n\x15\x44\x65viceGroupDifference\x12\x0c\n\x04name\x18\x01 \x01(\t\x12(\n\x06\x62\x65\x66ore\x18\x02 \x01(\x0b\x32\x18.holdfast.v1.DeviceGroup\x12\'\n\x05\x61\x66ter\x18\x03 \x01(\x0b\x32\x18.holdfast.v1.DeviceGroup\x12%\n\x07rollout\x18\x04 \x01(\x0b\x32\x14.holdfast.v1.Rollout\"&\n\x11GroupsListRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\">\n\x12GroupsListResponse\x12(\n\x06groups\x18\x01 \x03(\x0b\x32\x18.holdfast.v1.DeviceGroup\"3\n\x10GroupsGetRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"<\n\x11GroupsGetResponse\x12\'\n\x05group\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.DeviceGroup\"\xaf\x01\n\x12GroupsApplyRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12(\n\x06groups\x18\x02 \x03(\x0b\x32\x18.holdfast.v1.DeviceGroup\x12(\n\x06stages\x18\x03 \x01(\x0b\x32\x18.holdfast.v1.RolloutPlan\x12\r\n\x05prune\x18\x04 \x01(\x08\x12\x0f\n\x07\x64ry_run\x18\x05 \x01(\x08\x12\x12\n\nrequest_id\x18\x06 \x01(\t\"a\n\x13GroupsApplyResponse\x12\x37\n\x0b\x64ifferences\x18\x01 \x03(\x0b\x32\".holdfast.v1.DeviceGroupDifference\x12\x11\n\tunchanged\x18\x02 \x01(\r\"[\n\x13GroupsDeleteRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0f\n\x07\x64ry_run\x18\x03 \x01(\x08\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"N\n\x14GroupsDeleteResponse\x12\x36\n\ndifference\x18\x01 \x01(\x0b\x32\".holdfast.v1.DeviceGroupDifference2\xb2\x02\n\x06Groups\x12G\n\x04List\x12\x1e.holdfast.v1.GroupsListRequest\x1a\x1f.holdfast.v1.GroupsListResponse\x12\x44\n\x03Get\x12\x1d.holdfast.v1.GroupsGetRequest\x1a\x1e.holdfast.v1.GroupsGetResponse\x12J\n\x05\x41pply\x12\x1f.holdfast.v1.GroupsApplyRequest\x1a .holdfast.v1.GroupsApplyResponse\x12M\n\x06\x44\x65lete\x12 .holdfast.v1.GroupsDeleteRequest\x1a!.holdfast.v1.GroupsDeleteResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -25,27 +25,27 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\013holdfast.v1Z\026holdfast/v1;holdfastv1'
   _globals['_DEVICEGROUP']._serialized_start=97
-  _globals['_DEVICEGROUP']._serialized_end=305
-  _globals['_DEVICEGROUPCANDIDATE']._serialized_start=307
-  _globals['_DEVICEGROUPCANDIDATE']._serialized_end=378
-  _globals['_DEVICEGROUPDIFFERENCE']._serialized_start=381
-  _globals['_DEVICEGROUPDIFFERENCE']._serialized_end=540
-  _globals['_GROUPSLISTREQUEST']._serialized_start=542
-  _globals['_GROUPSLISTREQUEST']._serialized_end=580
-  _globals['_GROUPSLISTRESPONSE']._serialized_start=582
-  _globals['_GROUPSLISTRESPONSE']._serialized_end=644
-  _globals['_GROUPSGETREQUEST']._serialized_start=646
-  _globals['_GROUPSGETREQUEST']._serialized_end=697
-  _globals['_GROUPSGETRESPONSE']._serialized_start=699
-  _globals['_GROUPSGETRESPONSE']._serialized_end=759
-  _globals['_GROUPSAPPLYREQUEST']._serialized_start=762
-  _globals['_GROUPSAPPLYREQUEST']._serialized_end=937
-  _globals['_GROUPSAPPLYRESPONSE']._serialized_start=939
-  _globals['_GROUPSAPPLYRESPONSE']._serialized_end=1036
-  _globals['_GROUPSDELETEREQUEST']._serialized_start=1038
-  _globals['_GROUPSDELETEREQUEST']._serialized_end=1129
-  _globals['_GROUPSDELETERESPONSE']._serialized_start=1131
-  _globals['_GROUPSDELETERESPONSE']._serialized_end=1209
-  _globals['_GROUPS']._serialized_start=1212
-  _globals['_GROUPS']._serialized_end=1518
+  _globals['_DEVICEGROUP']._serialized_end=299
+  _globals['_DEVICEGROUPCANDIDATE']._serialized_start=301
+  _globals['_DEVICEGROUPCANDIDATE']._serialized_end=372
+  _globals['_DEVICEGROUPDIFFERENCE']._serialized_start=375
+  _globals['_DEVICEGROUPDIFFERENCE']._serialized_end=534
+  _globals['_GROUPSLISTREQUEST']._serialized_start=536
+  _globals['_GROUPSLISTREQUEST']._serialized_end=574
+  _globals['_GROUPSLISTRESPONSE']._serialized_start=576
+  _globals['_GROUPSLISTRESPONSE']._serialized_end=638
+  _globals['_GROUPSGETREQUEST']._serialized_start=640
+  _globals['_GROUPSGETREQUEST']._serialized_end=691
+  _globals['_GROUPSGETRESPONSE']._serialized_start=693
+  _globals['_GROUPSGETRESPONSE']._serialized_end=753
+  _globals['_GROUPSAPPLYREQUEST']._serialized_start=756
+  _globals['_GROUPSAPPLYREQUEST']._serialized_end=931
+  _globals['_GROUPSAPPLYRESPONSE']._serialized_start=933
+  _globals['_GROUPSAPPLYRESPONSE']._serialized_end=1030
+  _globals['_GROUPSDELETEREQUEST']._serialized_start=1032
+  _globals['_GROUPSDELETEREQUEST']._serialized_end=1123
+  _globals['_GROUPSDELETERESPONSE']._serialized_start=1125
+  _globals['_GROUPSDELETERESPONSE']._serialized_end=1203
+  _globals['_GROUPS']._serialized_start=1206
+  _globals['_GROUPS']._serialized_end=1512
 # @@protoc_insertion_point(module_scope)

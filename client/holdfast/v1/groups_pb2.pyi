@@ -30,7 +30,7 @@ class DeviceGroup(_message.Message):
     PRIORITY_FIELD_NUMBER: _builtins.int
     VALUES_FIELD_NUMBER: _builtins.int
     CANDIDATES_FIELD_NUMBER: _builtins.int
-    HIDES_VALUES_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Follows the same rules as a namespace name."""
     all_devices: _builtins.bool
@@ -39,8 +39,8 @@ class DeviceGroup(_message.Message):
     """If two groups give a device the same field, the one with the higher priority wins. Default: 0."""
     values: _builtins.str
     """The defaults, as a JSON object without null and without empty objects."""
-    hides_values: _builtins.bool
-    """In responses: the values are left out, because the caller may not read all members."""
+    number: _builtins.int
+    """In responses: of two groups with one priority, that with the lower number is older, and wins."""
     @_builtins.property
     def selection(self) -> _devices_pb2.DeviceSelection:
         """The members. Only `prefix` and `labels` may be used, and they cannot be changed. No two groups have the same
@@ -60,11 +60,11 @@ class DeviceGroup(_message.Message):
         priority: _builtins.int = ...,
         values: _builtins.str = ...,
         candidates: _abc.Iterable[Global___DeviceGroupCandidate] | None = ...,
-        hides_values: _builtins.bool = ...,
+        number: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["selection", b"selection"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_devices", b"all_devices", "candidates", b"candidates", "hides_values", b"hides_values", "name", b"name", "priority", b"priority", "selection", b"selection", "values", b"values"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_devices", b"all_devices", "candidates", b"candidates", "name", b"name", "number", b"number", "priority", b"priority", "selection", b"selection", "values", b"values"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -239,7 +239,7 @@ class GroupsApplyRequest(_message.Message):
     """An idempotency key: random, and at most 64 bytes. A retry with the same id returns the rollouts of the first attempt."""
     @_builtins.property
     def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceGroup]:
-        """The groups as they should be. A group loses the values that are not given here."""
+        """The groups as they should be. A group loses the values that are not given here. New ones are created in this order."""
 
     @_builtins.property
     def stages(self) -> _rollouts_pb2.RolloutPlan:

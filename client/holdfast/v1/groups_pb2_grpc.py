@@ -86,14 +86,16 @@ class GroupsServicer(object):
 
     def Apply(self, request, context):
         """Creates or changes groups, all or none. Each group that differs gets a rollout, which stages the difference among its
-        members. The call examines those members, so allow it several minutes (at most 10).
+        members. The call examines those members, so allow it several minutes (at most 10). It is refused for the same causes
+        as Rollouts.Start. A group whose running rollout is already staging the given values is returned with that rollout.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Delete(self, request, context):
-        """Deletes a group at once. Its members lose its values, and undoing the rollout in the response brings it back.
+        """Deletes a group at once. Its members lose its values, and undoing the rollout in the response brings it back. It
+        returns INVALID while a change of the group is being tried.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -42,10 +42,13 @@ class GroupsStub:
     """Returns one group. An unknown `name` returns INVALID."""
     Apply: _grpc.UnaryUnaryMultiCallable[_groups_pb2.GroupsApplyRequest, _groups_pb2.GroupsApplyResponse]
     """Creates or changes groups, all or none. Each group that differs gets a rollout, which stages the difference among its
-    members. The call examines those members, so allow it several minutes (at most 10).
+    members. The call examines those members, so allow it several minutes (at most 10). It is refused for the same causes
+    as Rollouts.Start. A group whose running rollout is already staging the given values is returned with that rollout.
     """
     Delete: _grpc.UnaryUnaryMultiCallable[_groups_pb2.GroupsDeleteRequest, _groups_pb2.GroupsDeleteResponse]
-    """Deletes a group at once. Its members lose its values, and undoing the rollout in the response brings it back."""
+    """Deletes a group at once. Its members lose its values, and undoing the rollout in the response brings it back. It
+    returns INVALID while a change of the group is being tried.
+    """
 
 @_typing.type_check_only
 class GroupsAsyncStub(GroupsStub):
@@ -61,10 +64,13 @@ class GroupsAsyncStub(GroupsStub):
     """Returns one group. An unknown `name` returns INVALID."""
     Apply: _aio.UnaryUnaryMultiCallable[_groups_pb2.GroupsApplyRequest, _groups_pb2.GroupsApplyResponse]  # type: ignore[assignment]
     """Creates or changes groups, all or none. Each group that differs gets a rollout, which stages the difference among its
-    members. The call examines those members, so allow it several minutes (at most 10).
+    members. The call examines those members, so allow it several minutes (at most 10). It is refused for the same causes
+    as Rollouts.Start. A group whose running rollout is already staging the given values is returned with that rollout.
     """
     Delete: _aio.UnaryUnaryMultiCallable[_groups_pb2.GroupsDeleteRequest, _groups_pb2.GroupsDeleteResponse]  # type: ignore[assignment]
-    """Deletes a group at once. Its members lose its values, and undoing the rollout in the response brings it back."""
+    """Deletes a group at once. Its members lose its values, and undoing the rollout in the response brings it back. It
+    returns INVALID while a change of the group is being tried.
+    """
 
 class GroupsServicer(metaclass=_abc_1.ABCMeta):
     """A group is a rule of a namespace: the devices that it selects get its values wherever they have none of their own.
@@ -95,7 +101,8 @@ class GroupsServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_groups_pb2.GroupsApplyResponse, _abc.Awaitable[_groups_pb2.GroupsApplyResponse]]:
         """Creates or changes groups, all or none. Each group that differs gets a rollout, which stages the difference among its
-        members. The call examines those members, so allow it several minutes (at most 10).
+        members. The call examines those members, so allow it several minutes (at most 10). It is refused for the same causes
+        as Rollouts.Start. A group whose running rollout is already staging the given values is returned with that rollout.
         """
 
     @_abc_1.abstractmethod
@@ -104,6 +111,8 @@ class GroupsServicer(metaclass=_abc_1.ABCMeta):
         request: _groups_pb2.GroupsDeleteRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_groups_pb2.GroupsDeleteResponse, _abc.Awaitable[_groups_pb2.GroupsDeleteResponse]]:
-        """Deletes a group at once. Its members lose its values, and undoing the rollout in the response brings it back."""
+        """Deletes a group at once. Its members lose its values, and undoing the rollout in the response brings it back. It
+        returns INVALID while a change of the group is being tried.
+        """
 
 def add_GroupsServicer_to_server(servicer: GroupsServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

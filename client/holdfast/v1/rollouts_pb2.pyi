@@ -190,6 +190,7 @@ class Rollout(_message.Message):
     CREATED_MS_FIELD_NUMBER: _builtins.int
     WAITS_FOR_FIELD_NUMBER: _builtins.int
     VERDICTS_FIELD_NUMBER: _builtins.int
+    STANDS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     name: _builtins.str
     state: _builtins.str
@@ -208,6 +209,10 @@ class Rollout(_message.Message):
     """In ms since 1970."""
     waits_for: _builtins.str
     """Human-readable: what must happen before the rollout continues. Empty if it has ended or is only planned."""
+    stands: _builtins.bool
+    """With `plan.standing`: the change counts for all members, and an abort leaves it so. Every sync and fetch obeys it. The
+    state becomes standing once the worker has also rewritten the `waiting` documents, which other readers see.
+    """
     @_builtins.property
     def plan(self) -> Global___RolloutPlan: ...
     @_builtins.property
@@ -236,10 +241,11 @@ class Rollout(_message.Message):
         created_ms: _builtins.int = ...,
         waits_for: _builtins.str = ...,
         verdicts: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        stands: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["plan", b"plan"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "created_ms", b"created_ms", "limit", b"limit", "name", b"name", "namespace", b"namespace", "plan", b"plan", "problem", b"problem", "reason", b"reason", "stage", b"stage", "state", b"state", "total", b"total", "verdicts", b"verdicts", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "created_ms", b"created_ms", "limit", b"limit", "name", b"name", "namespace", b"namespace", "plan", b"plan", "problem", b"problem", "reason", b"reason", "stage", b"stage", "stands", b"stands", "state", b"state", "total", b"total", "verdicts", b"verdicts", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -90,7 +90,11 @@ class RolloutsServicer(object):
         "selection"    it is empty without `all_devices`, or no device matches
         "devices"      a listed device does not exist
         "desired/..."  the result would violate the schema or a limit for some device
-        "overlap"      a rollout that has not ended sets one of these fields for one of these devices
+        "overlap"      a rollout that has not ended sets one of these fields for one of these devices, or another
+        group of the same priority does
+        "canary"       the group has members, but none would try the change
+        "group"        the name belongs to a group with another selection, or the selection to another group
+        "priority"     it can change only with a canary of 100 %
         "name"         a job already has this name
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -113,7 +117,7 @@ class RolloutsServicer(object):
 
     def Change(self, request, context):
         """Pauses, resumes, aborts or undoes a rollout. The call returns immediately, so poll Get until `state` shows that
-        the worker has finished.
+        the worker has finished. After the abort or undo of a standing rollout, every sync obeys as soon as it has returned.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

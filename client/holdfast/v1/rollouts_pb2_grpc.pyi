@@ -44,7 +44,11 @@ class RolloutsStub:
       "selection"    it is empty without `all_devices`, or no device matches
       "devices"      a listed device does not exist
       "desired/..."  the result would violate the schema or a limit for some device
-      "overlap"      a rollout that has not ended sets one of these fields for one of these devices
+      "overlap"      a rollout that has not ended sets one of these fields for one of these devices, or another
+                     group of the same priority does
+      "canary"       the group has members, but none would try the change
+      "group"        the name belongs to a group with another selection, or the selection to another group
+      "priority"     it can change only with a canary of 100 %
       "name"         a job already has this name
     """
     Get: _grpc.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsGetRequest, _rollouts_pb2.RolloutsGetResponse]
@@ -53,7 +57,7 @@ class RolloutsStub:
     """Lists the rollouts of one namespace, or of all namespaces."""
     Change: _grpc.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsChangeRequest, _rollouts_pb2.RolloutsChangeResponse]
     """Pauses, resumes, aborts or undoes a rollout. The call returns immediately, so poll Get until `state` shows that
-    the worker has finished.
+    the worker has finished. After the abort or undo of a standing rollout, every sync obeys as soon as it has returned.
     """
     Survey: _grpc.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsSurveyRequest, _rollouts_pb2.RolloutsSurveyResponse]
     """Examines a rollout's devices now, and returns their verdicts in pages."""
@@ -76,7 +80,11 @@ class RolloutsAsyncStub(RolloutsStub):
       "selection"    it is empty without `all_devices`, or no device matches
       "devices"      a listed device does not exist
       "desired/..."  the result would violate the schema or a limit for some device
-      "overlap"      a rollout that has not ended sets one of these fields for one of these devices
+      "overlap"      a rollout that has not ended sets one of these fields for one of these devices, or another
+                     group of the same priority does
+      "canary"       the group has members, but none would try the change
+      "group"        the name belongs to a group with another selection, or the selection to another group
+      "priority"     it can change only with a canary of 100 %
       "name"         a job already has this name
     """
     Get: _aio.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsGetRequest, _rollouts_pb2.RolloutsGetResponse]  # type: ignore[assignment]
@@ -85,7 +93,7 @@ class RolloutsAsyncStub(RolloutsStub):
     """Lists the rollouts of one namespace, or of all namespaces."""
     Change: _aio.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsChangeRequest, _rollouts_pb2.RolloutsChangeResponse]  # type: ignore[assignment]
     """Pauses, resumes, aborts or undoes a rollout. The call returns immediately, so poll Get until `state` shows that
-    the worker has finished.
+    the worker has finished. After the abort or undo of a standing rollout, every sync obeys as soon as it has returned.
     """
     Survey: _aio.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsSurveyRequest, _rollouts_pb2.RolloutsSurveyResponse]  # type: ignore[assignment]
     """Examines a rollout's devices now, and returns their verdicts in pages."""
@@ -111,7 +119,11 @@ class RolloutsServicer(metaclass=_abc_1.ABCMeta):
           "selection"    it is empty without `all_devices`, or no device matches
           "devices"      a listed device does not exist
           "desired/..."  the result would violate the schema or a limit for some device
-          "overlap"      a rollout that has not ended sets one of these fields for one of these devices
+          "overlap"      a rollout that has not ended sets one of these fields for one of these devices, or another
+                         group of the same priority does
+          "canary"       the group has members, but none would try the change
+          "group"        the name belongs to a group with another selection, or the selection to another group
+          "priority"     it can change only with a canary of 100 %
           "name"         a job already has this name
         """
 
@@ -138,7 +150,7 @@ class RolloutsServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_rollouts_pb2.RolloutsChangeResponse, _abc.Awaitable[_rollouts_pb2.RolloutsChangeResponse]]:
         """Pauses, resumes, aborts or undoes a rollout. The call returns immediately, so poll Get until `state` shows that
-        the worker has finished.
+        the worker has finished. After the abort or undo of a standing rollout, every sync obeys as soon as it has returned.
         """
 
     @_abc_1.abstractmethod
