@@ -14,7 +14,7 @@ import json
 import random
 import sys
 from collections import Counter, defaultdict
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -23,7 +23,7 @@ from holdfast._fake_store import FakeStore
 from holdfast._shared.device_rules import NO_RULES
 from holdfast._shared.documents import methods, patches
 from holdfast._shared.documents.document import Document
-from holdfast._shared.documents.groups import NO_GROUPS
+from holdfast._shared.documents.groups import Groups
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.store import read_bridge_run
 from holdfast._shared.job_keys import LEASES, STATES
@@ -37,7 +37,6 @@ from holdfast_node.rollouts.methods import Methods
 from holdfast_node.rollouts.records import KnownGroups, Records
 from holdfast_node.rollouts.steps import DeviceStep
 from holdfast_worker.rollout.job import Rollout
-from holdfast_worker.rollout.news import Feed
 from holdfast_worker.run import Run
 
 from tests import counted_time
@@ -53,6 +52,29 @@ def shards_of(prefix):
     return [KeyRange(start, end) for start, end in zip([b"", *cuts], [*cuts, b""], strict=True)]
 
 
+class MemoryGroups:
+    """`GroupStore`. The one shard has each edit at once."""
+
+    def __init__(self):
+        self.groups = Groups(is_adopted=True)
+
+    async def read(self):
+        await asyncio.sleep(0)
+        return self.groups
+
+    async def write(self, edited, *, dry_run=False):
+        await asyncio.sleep(0)
+        if not self.groups.is_current(edited):
+            return False
+        groups = self.groups.edited(edited)
+        if not dry_run:
+            self.groups = groups
+        return True
+
+    async def confirm(self):
+        await asyncio.sleep(0)
+
+
 class Keys:
     """`methods.Store`. written: gets the key and value of each write of a document."""
 
@@ -61,10 +83,14 @@ class Keys:
     elapsed_ms = age_ms = 0
     is_full = False
     namespace, home, rules = "fleet", Home(0), NO_RULES
-    groups = NO_GROUPS
 
-    def __init__(self, written=None, store=None, delay=None, feed=None):
-        self.written, self.store, self.delay, self.feed = written, store or FakeStore(), delay, feed
+    def __init__(self, written=None, store=None, delay=None, group_store=None):
+        self.written, self.store, self.delay = written, store or FakeStore(), delay
+        self.group_store = group_store or MemoryGroups()
+
+    @property
+    def groups(self):
+        return self.group_store.groups
 
     @property
     def now_ms(self):
@@ -82,9 +108,7 @@ class Keys:
         await asyncio.sleep(self.delay() if self.delay and is_swap else 0)
         if is_swap and self.is_full:
             raise error(Reason.OUT_OF_SPACE, "no room")
-        revision, result = self.store.revision, self.store.apply(operation, self.now_ms)
-        for event in self.store.events_after(revision) if self.feed else ():
-            self.feed.handle(event.key, event.previous, event.value)
+        result = self.store.apply(operation, self.now_ms)
         if result.HasField("error"):
             raise wire.failure(result.error, result.revision)
         if is_swap:
@@ -112,19 +136,11 @@ class Keys:
 class Cluster:
     """What a rollout's job sees of the world."""
 
-    def __init__(self, admin, feed):
-        self.admin, self.feed = admin, feed
+    def __init__(self, admin):
+        self.admin = admin
 
     async def ranges_of(self, prefix):
         return shards_of(prefix.encode())
-
-    @asynccontextmanager
-    async def following(self, news):
-        self.feed.add(news)
-        try:
-            yield
-        finally:
-            self.feed.remove(news)
 
 
 class World:
@@ -137,9 +153,8 @@ class World:
     """
 
     def __init__(self):
-        self.feed, self.shared = Feed(), WeakValueDictionary()
-        self.feed.set_live(is_live=True)
-        self.keys, self.jobs = Keys(self._written, feed=self.feed), Keys()
+        self.group_store, self.shared = MemoryGroups(), WeakValueDictionary()
+        self.keys, self.jobs = Keys(self._written, group_store=self.group_store), Keys()
         self.known_groups = KnownGroups()
         self.history, self.writes = defaultdict(list), Counter()
         self.delay = lambda: 0
@@ -189,7 +204,7 @@ class World:
         async def prepare(_dry_run):
             pass
 
-        keys = Keys(self._written, self.keys.store, self.delay, self.feed)
+        keys = Keys(self._written, self.keys.store, self.delay, self.group_store)
         methods = Methods(keys, Records(self.jobs, "fleet", self.known_groups), prepare, lambda: 7)
         keys.allow = methods.allow
         return await getattr(methods, method.lower())(request)
@@ -232,9 +247,7 @@ class World:
         state = json.loads((await self.jobs.read(state_key))[0] or "{}")
         await self.jobs.ask(cache_pb2.Operation(key=lease_key, put={"value": b"{}"}))
         with suppress(TimeoutError):
-            rollout = Rollout(
-                Run(job, None, None, state, save, shared=self.shared), Cluster(Nodes(), self.feed)
-            )
+            rollout = Rollout(Run(job, None, None, state, save, shared=self.shared), Cluster(Nodes()))
             await asyncio.wait_for(rollout.work(), for_s)
         return await self.get(name)
 

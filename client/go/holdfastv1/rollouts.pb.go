@@ -1114,7 +1114,9 @@ type RolloutsSurveyResponse struct {
 	// For workers: the earliest time at which one of these outcomes may change without a write, or 0 if none can.
 	DueMs uint64 `protobuf:"varint,8,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
 	// For workers: how many of the examined devices hold a place in a stage.
-	Places        uint64 `protobuf:"varint,9,opt,name=places,proto3" json:"places,omitempty"`
+	Places uint64 `protobuf:"varint,9,opt,name=places,proto3" json:"places,omitempty"`
+	// For workers: the rollout's change of a group counts for all members.
+	Stands        bool `protobuf:"varint,10,opt,name=stands,proto3" json:"stands,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1210,6 +1212,13 @@ func (x *RolloutsSurveyResponse) GetPlaces() uint64 {
 		return x.Places
 	}
 	return 0
+}
+
+func (x *RolloutsSurveyResponse) GetStands() bool {
+	if x != nil {
+		return x.Stands
+	}
+	return false
 }
 
 type RolloutsStepRequest struct {
@@ -1451,7 +1460,7 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\vonly_marked\x18\b \x01(\bR\n" +
 	"onlyMarked\x12\x18\n" +
 	"\adevices\x18\t \x03(\tR\adevicesB\v\n" +
-	"\t_rank_max\"\xe7\x03\n" +
+	"\t_rank_max\"\xff\x03\n" +
 	"\x16RolloutsSurveyResponse\x124\n" +
 	"\adevices\x18\x01 \x03(\v2\x1a.holdfast.v1.RolloutDeviceR\adevices\x12G\n" +
 	"\x06counts\x18\x02 \x03(\v2/.holdfast.v1.RolloutsSurveyResponse.CountsEntryR\x06counts\x12\x12\n" +
@@ -1461,7 +1470,9 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\bkept_bad\x18\x06 \x01(\x04R\akeptBad\x12M\n" +
 	"\bunmarked\x18\a \x03(\v21.holdfast.v1.RolloutsSurveyResponse.UnmarkedEntryR\bunmarked\x12\x15\n" +
 	"\x06due_ms\x18\b \x01(\x04R\x05dueMs\x12\x16\n" +
-	"\x06places\x18\t \x01(\x04R\x06places\x1a9\n" +
+	"\x06places\x18\t \x01(\x04R\x06places\x12\x16\n" +
+	"\x06stands\x18\n" +
+	" \x01(\bR\x06stands\x1a9\n" +
 	"\vCountsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\x1a;\n" +

@@ -8,9 +8,9 @@ from enum import StrEnum
 from typing import Any, Final
 
 KIND: Final = "rollout"
-ENDS: Final = frozenset(("done", "aborted", "undone"))
+ENDS: Final = frozenset(("done", "standing", "aborted", "undone"))
 """The states in which a rollout needs no worker."""
-ACTIVE: Final = frozenset(("running", "paused", "standing"))
+ACTIVE: Final = frozenset(("running", "paused"))
 """The states in which a rollout may still give its change to a device."""
 DELETED: Final = "deleted"
 """The name of the count of devices that got the change, but whose documents no longer record it."""
@@ -34,14 +34,15 @@ class Goal(StrEnum):
 class Action(StrEnum):
     """What a rollout step does to a device.
 
-    WITHDRAW is UNDO for what a device may have missed. REFILL frees the place of a VACANT or SPENT device,
-    or gives the change again to one that has returned to its group.
+    WITHDRAW is UNDO for what a device may have missed. REFILL frees the place of a VACANT device. REWRITE
+    stores the settings that the device's groups give it now.
     """
 
     GIVE = "give"
     REFILL = "refill"
     WITHDRAW = "withdraw"
     UNDO = "undo"
+    REWRITE = "rewrite"
 
 
 GIVING: Final = (Action.GIVE, Action.REFILL)
@@ -108,6 +109,11 @@ def verdicts_of(counts: Mapping[str, int], state: str, kept_bad: int = 0) -> dic
     return verdicts | {BAD: verdicts[BAD] + kept_bad, UNKNOWN: verdicts[UNKNOWN] - kept_bad}
 
 
+def has_passed(settings: Mapping[str, Any], saved: Mapping[str, Any]) -> bool:
+    """Returns whether a group's change has no stages left, given the settings and saved state of its job."""
+    return bool(settings.get("stands_at_once") or saved.get("passed") or saved.get("ended") == "standing")
+
+
 def state_of(goal: object, saved: dict[str, Any], generation: int, *, is_paused: bool) -> str:
     """Derives Rollout.state from the goal, saved state and generation of the rollout's job."""
     ended = saved.get("ended", "")
@@ -115,4 +121,4 @@ def state_of(goal: object, saved: dict[str, Any], generation: int, *, is_paused:
         return "undone" if ended == "undone" and saved.get("generation") == generation else "undoing"
     if goal == Goal.ABORT or saved.get("reason"):
         return "aborted" if ended == "aborted" else "aborting"
-    return "done" if ended == "done" else "paused" if is_paused else ended or "running"
+    return ended if ended in ("done", "standing") else "paused" if is_paused else ended or "running"

@@ -649,6 +649,7 @@ class RolloutsSurveyResponse(_message.Message):
     UNMARKED_FIELD_NUMBER: _builtins.int
     DUE_MS_FIELD_NUMBER: _builtins.int
     PLACES_FIELD_NUMBER: _builtins.int
+    STANDS_FIELD_NUMBER: _builtins.int
     next: _builtins.bytes
     """Empty on the last page. The values ascend in byte order."""
     now_ms: _builtins.int
@@ -661,6 +662,8 @@ class RolloutsSurveyResponse(_message.Message):
     """For workers: the earliest time at which one of these outcomes may change without a write, or 0 if none can."""
     places: _builtins.int
     """For workers: how many of the examined devices hold a place in a stage."""
+    stands: _builtins.bool
+    """For workers: the rollout's change of a group counts for all members."""
     @_builtins.property
     def devices(self) -> _containers.RepeatedCompositeFieldContainer[Global___RolloutDevice]: ...
     @_builtins.property
@@ -683,10 +686,11 @@ class RolloutsSurveyResponse(_message.Message):
         unmarked: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         due_ms: _builtins.int = ...,
         places: _builtins.int = ...,
+        stands: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "devices", b"devices", "due_ms", b"due_ms", "kept_bad", b"kept_bad", "next", b"next", "now_ms", b"now_ms", "places", b"places", "step", b"step", "unmarked", b"unmarked"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "devices", b"devices", "due_ms", b"due_ms", "kept_bad", b"kept_bad", "next", b"next", "now_ms", b"now_ms", "places", b"places", "stands", b"stands", "step", b"step", "unmarked", b"unmarked"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -12,10 +12,10 @@ REST_S_MIN, REST_S_MAX = 0.25, 2.0
 REST_FACTOR, WRITING_REST_FACTOR, IDLE_REST_FACTOR = 2, 5, 9
 """The minimum pause between two counts, as a multiple of the time that the last count took.
 
-A rollout is idle if it is standing, or lacks answers. Either may last for days.
+A rollout is idle if it lacks answers, which may last for days.
 """
 CHECK_S: Final = 600.0
-"""The pause after which a rollout that stands or is stuck counts all its devices."""
+"""The pause after which a rollout that is stuck counts all its devices."""
 CHECK_REST_FACTOR: Final = 100
 """That pause is at least so many times as long as the last such count."""
 
@@ -26,12 +26,11 @@ class Pace:
     Attributes:
         count_at: The earliest time for any count.
         check_at: When all devices are counted again, even if nothing seems to have changed.
-        unjudged_s_max: How long it may wait for a slot, or serve new members, before it counts instead.
-        verdict_old_at: When that time has passed since a group that stands was last judged.
+        unjudged_s_max: How long it may wait for a slot before it counts instead.
     """
 
     def __init__(self, plan: RolloutPlan, clock: Callable[[], float]) -> None:
-        self.count_at = self.check_at = self.verdict_old_at = 0.0
+        self.count_at = self.check_at = 0.0
         self._clock, self.unjudged_s_max = clock, max(REST_S_MAX, plan.deadline_ms / 4000)
         self._spare_s = min(plan.soak_ms, plan.deadline_ms) / 10_000  # a delay that hardly slows a stage
 
@@ -41,6 +40,3 @@ class Pace:
         self.count_at = now + max(REST_S_MIN, rest_s, rest_factor * busy_s)
         if is_whole:
             self.check_at = now + max(CHECK_S, CHECK_REST_FACTOR * busy_s)
-
-    def note_verdict(self) -> None:
-        self.verdict_old_at = max(self.count_at, self._clock() + self.unjudged_s_max)

@@ -75,14 +75,14 @@ class Totals:
 
     Attributes:
         began_ms, ended_ms: The cluster's time at the first page and at the last.
-        due_ms: When an outcome may change without a write, or 0 if none can.
+        stands: As in RolloutsSurveyResponse.
         busy_s: How long the pages took to read.
     """
 
     def __init__(self) -> None:
         self.counts, self.unmarked = Counter[str](), Counter[str]()
-        self.kept_bad = self.began_ms = self.ended_ms = self.due_ms = self.places = 0
-        self.busy_s = 0.0
+        self.kept_bad = self.began_ms = self.ended_ms = self.places = 0
+        self.busy_s, self.stands = 0.0, False
 
     def add(self, pages: Sequence[RolloutsSurveyResponse], busy_s: float) -> None:
         self.busy_s += busy_s
@@ -91,17 +91,13 @@ class Totals:
             self.unmarked.update(dict(page.unmarked))
             self.kept_bad += page.kept_bad
             self.places += page.places
+            self.stands |= page.stands
             self.began_ms, self.ended_ms = self.began_ms or page.now_ms, max(self.ended_ms, page.now_ms)
-            self._add_due(page.due_ms)
 
     def replace(self, devices: Sequence[RolloutDevice], outcomes: Mapping[str, int]) -> None:
         """Counts listed devices by the outcomes that a step has given them."""
         self.counts.subtract(each.outcome for each in devices)
         self.counts.update(outcomes)
-        self._add_due(self.ended_ms)  # a step does not say when its devices are due
-
-    def _add_due(self, due_ms: int) -> None:
-        self.due_ms = min(filter(None, (self.due_ms, due_ms)), default=0)
 
 
 def devices_in(pages: Sequence[RolloutsSurveyResponse]) -> list[RolloutDevice]:

@@ -1,8 +1,7 @@
 """The saved state of a rollout, and the decision after each count of its devices.
 
 Invariants:
-- `places` never exceeds `limit`, until a group's stage has room for all. A device that has fetched the change
-  keeps its place, unless it has shown that a group's defaults do it no harm.
+- `places` never exceeds `limit`. A device that has fetched the change keeps its place.
 - `limit` is the canary's size, or at most 2 * growth * the number of devices that have answered.
 - No stage grows, and the last does not end, while a device that has fetched the change is not judged.
 - Only a device that has kept the change counts as an answer in its favour.
@@ -14,7 +13,7 @@ import math
 from collections import Counter
 from typing import Any, Final, NamedTuple
 
-from holdfast._shared.rollouts import BATCH_MAX, DELETED, RANK_MAX, Goal, Outcome
+from holdfast._shared.rollouts import DELETED, RANK_MAX, Goal, Outcome
 from holdfast._shared.text import count_text
 from holdfast.v1.rollouts_pb2 import RolloutPlan
 from msgspec import Struct
@@ -26,8 +25,6 @@ SEARCHES: Final = 3
 
 They select the lowest ranks, then all devices that can prove something, and then the rest.
 """
-UNJUDGED_SHARE: Final = 0.1
-"""How much a group may grow on an old verdict. A count thus reads about ten members for each new one."""
 
 
 class Settings(Struct):
@@ -38,6 +35,7 @@ class Settings(Struct):
         canary: The number of devices in the first stage.
         counts: The number of devices with each outcome at the start.
         cuts: The ranks up to which there were as many devices as the canary, twice as many, and so on.
+        stands_at_once: Whether it changes a group without stages.
     """
 
     plan: dict[str, Any]
@@ -46,6 +44,7 @@ class Settings(Struct):
     canary: int
     counts: dict[str, int]
     cuts: list[int]
+    stands_at_once: bool = False
 
 
 class State(Struct, kw_only=True):
@@ -54,13 +53,13 @@ class State(Struct, kw_only=True):
     Attributes:
         step: The number of the latest step, which applies `action` to the devices in `batch`.
         batch: The devices of that step. It is empty once the step is finished.
+        passed: Whether a group's change has no stages left. The nodes then make it count for all members.
         ended: "done", "standing", "aborted" or "undone", or empty until then.
         generation: The job's generation when the rollout ended.
         reason: Why the rollout is aborting by itself.
         problem: Why the rollout can neither grow nor end.
         kept_bad: The total of `RolloutsSurveyResponse.kept_bad` in the last count.
         given: How many devices have ever been given the change, not counting `batch`.
-        given_when_judged: How many of them had been given it at the last decision.
         freed: How many of them have lost it, and have given up their place.
         deleted_before: How many of them had been deleted at the start of the stage.
         search: How many searches of this stage are finished.
@@ -77,6 +76,7 @@ class State(Struct, kw_only=True):
     step: int = 0
     action: str = ""
     batch: list[str] = []
+    passed: bool = False
     ended: str = ""
     generation: int = 0
     reason: str = ""
@@ -86,7 +86,6 @@ class State(Struct, kw_only=True):
     counts: dict[str, int]
     kept_bad: int = 0
     given: int = 0
-    given_when_judged: int = 0
     freed: int = 0
     deleted_before: int = 0
     search: int = 0
@@ -103,20 +102,10 @@ class State(Struct, kw_only=True):
     def places(self) -> int:
         return self.given - self.freed
 
-    def will_stand(self, plan: RolloutPlan, settings: Settings) -> bool:
-        """Returns whether this is a group's stage with room for all, which ends when its search does."""
-        return plan.standing and self.limit >= settings.total
-
-    def capacity(self, plan: RolloutPlan, settings: Settings) -> int:
-        """Returns how many more devices may receive the change now, in the rollout's current stage."""
-        # Or the devices that have joined a group would take the places of its first members.
-        least = BATCH_MAX if self.will_stand(plan, settings) else 0
-        return max(least, self.limit - self.places) if self.search < SEARCHES else 0
-
-    def outgrows_verdict(self, devices: int) -> bool:
-        """Returns whether a group that serves so many more devices has grown much since it was judged."""
-        members = Tally(Counter(self.counts), 0, 0).have_it
-        return self.given + devices - self.given_when_judged > UNJUDGED_SHARE * members
+    @property
+    def capacity(self) -> int:
+        """How many more devices may receive the change now, in the rollout's current stage."""
+        return max(0, self.limit - self.places) if self.search < SEARCHES else 0
 
     def next_search(self, settings: Settings) -> int:
         """Returns the highest device rank to select in the stage's next search for devices.
@@ -131,13 +120,12 @@ class State(Struct, kw_only=True):
     def free(self, count: int) -> None:
         """Makes places available for other devices."""
         self.freed += count
+        self.search_again()
+
+    def search_again(self) -> None:
+        """Repeats the searches of the stage, if they are finished."""
         if self.search >= SEARCHES:
             self.search, self.page, self.has_searched_again = 0, b"", False
-
-    def deleted(self, counts: Counter[str], unmarked: Counter[str] | None) -> int:
-        """Returns how many devices that an ordinary rollout has written are missing from a count."""
-        left_out = sum(self.passed_over.values()) if unmarked is None else 0
-        return max(0, self.given - counts.total() - left_out + counts[Outcome.WAITING])
 
     def complete(self, counts: Counter[str], unmarked: Counter[str] | None, settings: Settings) -> None:
         """Adds to a count the devices that it has left out.
@@ -157,13 +145,13 @@ class Tally(NamedTuple):
     """A count of the devices by outcome, with the cluster's time at its start and its end.
 
     Attributes:
-        due_ms: When an outcome may change without a write, or 0 if none can.
+        stands: Whether the change of a group counts for all its members.
     """
 
     counts: Counter[str]
     began_ms: int
     ended_ms: int
-    due_ms: int = 0
+    stands: bool = False
 
     @property
     def judged(self) -> int:
@@ -196,26 +184,13 @@ class Tally(NamedTuple):
 
 def decide(state: State, plan: RolloutPlan, settings: Settings, tally: Tally) -> None:
     """Decides whether the rollout aborts, grows, ends or waits, and updates `state` accordingly."""
-    if plan.standing:  # it deletes nothing, so kept devices have left its group
-        del tally.counts[Outcome.KEPT]
     state.given = max(state.given, tally.have_it + state.freed)  # a restore may have set it back
-    state.problem, state.given_when_judged = "", state.given
+    state.problem = ""
     # The first few answers must not decide alone, so they count as a share of the whole canary.
-    could_answer = tally.have_it if state.ended else state.places
-    if _has_failed(state, plan, tally, max(tally.fetched, min(settings.canary, could_answer))):
+    if _has_failed(state, plan, tally, max(tally.fetched, min(settings.canary, state.places))):
         return
-    if state.ended:  # it is standing
-        _has_passed(state, plan, tally, is_last=True)
-    elif not state.capacity(plan, settings):
-        _judge_stage(state, plan, settings, tally)
-
-
-def next_due_ms(state: State, plan: RolloutPlan, tally: Tally) -> int:
-    """Returns when a standing rollout must count again even if nothing is written, or 0 if it need not."""
-    settled_ms = max(state.news_ms, state.enough_ms) + max(_trial_ms(plan), QUIET_MS_MIN)
-    is_weighing = tally.counts[Outcome.FAILED] and tally.began_ms < settled_ms
-    # A device may be refused because of another rollout, whose end changes no document.
-    return tally.ended_ms if is_weighing or tally.counts[Outcome.REFUSED] else tally.due_ms
+    if not state.capacity:
+        _judge_stage(state, plan, tally)
 
 
 def _trial_ms(plan: RolloutPlan) -> int:
@@ -223,23 +198,13 @@ def _trial_ms(plan: RolloutPlan) -> int:
     return plan.deadline_ms * (1 + plan.heard_again) + plan.soak_ms
 
 
-def _judge_stage(state: State, plan: RolloutPlan, settings: Settings, tally: Tally) -> None:
+def _judge_stage(state: State, plan: RolloutPlan, tally: Tally) -> None:
     has_places = state.places < state.limit
     is_last = not tally.counts[Outcome.WAITING] or (has_places and state.has_searched_again)
-    overridden = settings.counts.get(Outcome.OVERRIDDEN, 0)
-    # Devices that have own values, or have left, may soon want the defaults after all.
-    is_complete = is_last and tally.have_it >= settings.total
-    if state.will_stand(plan, settings) or (plan.standing and is_complete):
-        state.ended = "standing"
-    elif has_places and not is_last:
+    if has_places and not is_last:
         state.search, state.has_searched_again = 0, True
     elif _has_passed(state, plan, tally, is_last=is_last) and not tally.counts[Outcome.TRYING]:
-        if not is_last:
-            needed = state.limit + 1
-        elif plan.standing:
-            needed = min(1, state.places) if tally.counts[Outcome.OVERRIDDEN] > overridden else 0
-        else:
-            needed = tally.have_it + tally.counts[DELETED]
+        needed = tally.have_it + tally.counts[DELETED] if is_last else state.limit + 1
         _after_stage(state, plan, tally, needed, is_last=is_last)
 
 
@@ -255,8 +220,17 @@ def _after_stage(state: State, plan: RolloutPlan, tally: Tally, needed: int, *, 
     deleted = max(0, tally.counts[DELETED] - state.deleted_before)
     doubtful = tally.counts[Outcome.FAILED] + deleted
     advice = "abort it and start a new one, which tries the devices that were heard last"
-    if not (plan.standing or tally.have_it or tally.counts[DELETED]):
-        state.reason = "no device has kept the change: they were overwritten, or have left the selection"
+    is_lost = not (tally.have_it or tally.counts[DELETED])
+    loss = "no device has kept the change: they were overwritten, or have left the selection"
+    if is_lost and not plan.standing:
+        state.reason = loss
+    elif is_lost:  # later members would get it untried
+        state.problem = (
+            f"{loss}. Reset these fields on other members so that they try it, or abort it and start a new"
+            " one with --canary 100%"
+        )
+        if tally.counts[Outcome.WAITING]:
+            state.search_again()
     elif allowed < needed:
         state.problem = (
             f"only {tally.answered} of the {state.places} devices that were given the change have answered."
@@ -268,8 +242,10 @@ def _after_stage(state: State, plan: RolloutPlan, tally: Tally, needed: int, *, 
             f"{count_text(deleted, 'device')} may have failed in this stage, but their documents were"
             f" deleted. If the change is harmless, {advice}"
         )
+    elif is_last and plan.standing:
+        state.passed = True
     elif is_last:
-        state.ended = "standing" if plan.standing else "done"
+        state.ended = "done"
     else:
         state.stage, state.limit = state.stage + 1, min(allowed, math.ceil(state.limit * plan.growth))
         state.search, state.page, state.lead_before = 0, b"", tally.lead
@@ -278,8 +254,7 @@ def _after_stage(state: State, plan: RolloutPlan, tally: Tally, needed: int, *, 
 
 def _has_failed(state: State, plan: RolloutPlan, tally: Tally, judged: int) -> bool:
     """Returns whether too many devices have failed, and if so records the reason in the state."""
-    # A new device may lack what the schema asks for. That must not end the defaults of its group.
-    refused = 0 if plan.standing else tally.counts[Outcome.REFUSED]
+    refused = tally.counts[Outcome.REFUSED]
     failed = tally.counts[Outcome.FAILED] + refused
     if 100 * failed <= plan.max_failures_percent * (judged + refused):
         return False
