@@ -98,6 +98,7 @@ nav:
           - reference/api/types.md
           - reference/api/errors.md
           - reference/api/devices.md
+          - reference/api/groups.md
           - reference/api/rollouts.md
           - reference/api/caches.md
           - reference/api/locks.md

@@ -35,6 +35,7 @@ from holdfast_cli.consumers import command as consumer
 from holdfast_cli.data import delete, get, keys, load, sample_settings, scan, txn, watch
 from holdfast_cli.devices import command as device
 from holdfast_cli.follow import command as follow
+from holdfast_cli.groups import command as device_group
 from holdfast_cli.jobs import job, worker
 from holdfast_cli.mirror import command as mirror
 from holdfast_cli.mqtt import command as mqtt
@@ -91,6 +92,7 @@ GROUPS: dict[str, dict[str, tuple[ModuleType, str]]] = {
     },
     "For fleet operators": {
         "device": (device, "Shows and changes device settings."),
+        "group": (device_group, "Gives groups of devices their default settings."),
         "rollout": (rollout, "Changes the settings of many devices in stages."),
         "mqtt": (mqtt, "Bridges devices to an MQTT broker, with AWS shadow topics."),
         "simulate-devices": (simulate, "Simulates a fleet of devices."),

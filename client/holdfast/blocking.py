@@ -26,6 +26,7 @@ from holdfast.changes import BlockingChangeQueues
 from holdfast.client import Client
 from holdfast.devices import BlockingDevices
 from holdfast.errors import ClientUnusableError, InvalidTypeError, Reason
+from holdfast.groups import BlockingGroups
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.rollouts import BlockingRollouts
 from holdfast.types import Event, Level, Mark, NearCache, WatchPoint
@@ -36,6 +37,7 @@ __all__ = [
     "BlockingChangeQueues",
     "BlockingClient",
     "BlockingDevices",
+    "BlockingGroups",
     "BlockingRollouts",
     "BlockingWatch",
     "Client",
@@ -141,6 +143,11 @@ class BlockingClient(Adapter[Client]):
     def devices(self) -> BlockingDevices:
         """The API for the device documents in this client's namespace."""
         return BlockingDevices(self)
+
+    @property
+    def groups(self) -> BlockingGroups:
+        """The API for the groups that give the devices of this client's namespace their defaults."""
+        return BlockingGroups(self)
 
     @property
     def rollouts(self) -> BlockingRollouts:

@@ -66,6 +66,7 @@ from holdfast.watch import Watch, WatchDriver
 if TYPE_CHECKING:
     from holdfast.changes import ChangeQueues
     from holdfast.devices import Devices
+    from holdfast.groups import Groups
     from holdfast.rollouts import Rollouts
 
 __all__ = [
@@ -157,6 +158,13 @@ class Client:
         if self._near_devices:
             return Devices(self, self._near_devices())
         return Devices(self, _remote.RemoteDevices(self._backend))  # type: ignore[arg-type]  # a session
+
+    @property
+    def groups(self) -> Groups:
+        """The API for the groups that give the devices of this client's namespace their defaults."""
+        from holdfast.groups import Groups
+
+        return Groups(self)
 
     @property
     def rollouts(self) -> Rollouts:

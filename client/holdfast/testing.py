@@ -323,7 +323,7 @@ class FakeClient(Client):
         assert not await client.get("session/7")
     ```
 
-    Rollouts are not available, because they need a worker.
+    Rollouts are not available, because they need a worker. Neither are groups, which rollouts change.
 
     Args:
         namespace: The namespace for all operations.

@@ -213,6 +213,7 @@ STOPS_AT = {
         "holdfast._shared.documents.*",
         "holdfast.devices.*",
         "holdfast.changes.*",
+        "holdfast.groups.*",
         "holdfast.rollouts.*",
         "holdfast._shared.protocol.wire",
         "holdfast._shared.protocol.shard_messages",

@@ -193,8 +193,10 @@ def show(options: Options, device: str, namespace: str) -> None:
     """Shows a device's desired settings next to the values that it has reported.
 
     REVISION and TIME refer to the desired value, if there is one. SOURCE says whether it is the device's own,
-    or comes from a group or a rollout. The connection state and rejected requests are known only for devices
-    that use an MQTT bridge. The exit code is 1 if the device does not exist.
+    a rollout's, a group's default, or a fallback: what the device had reported before it got a value that it
+    has lost again. A default that does not apply follows in parentheses. The connection state and rejected
+    requests are known only for devices that use an MQTT bridge. The exit code is 1 if the device does not
+    exist.
     """
     document = _existing(
         _call_devices(options, namespace, lambda devices: devices.get(device)), device, namespace

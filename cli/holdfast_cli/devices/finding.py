@@ -86,23 +86,26 @@ def list_devices(
 
     paths = [*dict.fromkeys(Condition(each).path for each in selection["where"])]
     rows, ages_ms, doubts = [], set(), list["Doubt"]()
+    has_problems = selection["default_problems"]
 
     def row(device: Device) -> tuple[str, ...]:
         values = (showing.cell(value_at(showing.part(device, path[0]), path[1:])) for path in paths)
         delta = showing.cut(",".join(map(patches.where, showing.differing(device))))
         name, heard = patches.printable(device.name), time_text(device.heard_ms or 0)
-        return name, heard, delta, showing.cut(showing.labels(device)), *values
+        problems = ["; ".join(showing.problem_lines(device))] if has_problems else []
+        return name, heard, delta, showing.cut(showing.labels(device)), *values, *problems
 
     async def work(client: Client) -> None:
         seen = 0
-        async for each in client.devices.list(**selection, on_doubt=doubts.append):
+        async for each in client.devices.list(**selection, stamps=has_problems, on_doubt=doubts.append):
             if seen == (limit or (None if options.is_json else ROWS_DEFAULT)):
                 note(f"there are more than {count_text(seen, 'device')}: raise --limit")
                 break
             seen += 1
             ages_ms.add(each.age_ms)
             if options.is_json:
-                print_json_line(showing.fields(each))
+                more = {"default_problems": showing.problems(each)} if has_problems else {}
+                print_json_line(showing.fields(each) | more)
             else:
                 rows.append(row(each))
 
@@ -110,7 +113,8 @@ def list_devices(
         call_cluster(options, namespace, None, work)
     print_staleness(ages_ms)
     if not options.is_json:
-        print_table(("DEVICE", "HEARD", "DIFFERS", "LABELS", *map(patches.where, paths)), sorted(rows))
+        titles = ["DEVICE", "HEARD", "DIFFERS", "LABELS", *map(patches.where, paths)]
+        print_table(titles + ["PROBLEM"] * has_problems, sorted(rows))
     for doubt in doubts:
         note(str(doubt))
 

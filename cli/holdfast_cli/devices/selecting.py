@@ -54,6 +54,11 @@ _OPTIONS = (
         type=SECONDS,
         help="Only devices that have not been heard from for this long, such as 10m.",
     ),
+    click.option(
+        "--default-problems",
+        is_flag=True,
+        help="Only devices that lack a default of their groups, or keep one that no group gives.",
+    ),
 )
 
 
@@ -66,7 +71,7 @@ def selection_options(function: Any) -> Any:
     @functools.wraps(function)
     def command(
         *arguments: Any, prefix: str, labels: tuple[tuple[str, str], ...], where: tuple[str, ...],
-        differs: bool, silent_for: float | None, **others: Any,
+        differs: bool, silent_for: float | None, default_problems: bool, **others: Any,
     ) -> Any:  # fmt: skip
         warn_if_pattern(prefix)
         selection = {
@@ -75,6 +80,7 @@ def selection_options(function: Any) -> Any:
             "where": list(where),
             "differs": differs,
             "silent_for": silent_for or 0,
+            "default_problems": default_problems,
         }
         return function(*arguments, selection=selection, **others)
 

@@ -65,26 +65,49 @@ def fields(device: Device) -> Fields:
 def _sources(device: Device) -> dict[str, Fields]:
     """Says who decides each setting and each default's field, by JSON Pointer."""
     sources: dict[str, Fields] = {}
-    for path in sorted({*patches.fields(device.desired), *map(patches.path_of, device.defaults)}):
+    desired = patches.fields(device.desired)
+    for path in sorted({*desired, *map(patches.path_of, (*device.defaults, *device.unset))}):
         pointer = patches.pointer(path)
-        default, rollout = device.defaults.get(pointer), device.rollouts.get(pointer)
-        if default and default.applies:
-            sources[pointer] = {"source": "group", "rollout": default.rollout}
+        default = device.defaults.get(pointer)
+        is_object = path not in desired and patches.at(dict(device.desired), path) is not None
+        kind, name = (None if is_object else device.source(pointer)) or ("none", None)
+        if kind == "none" and default is None:
             continue
-        kind = (
-            "rollout" if rollout else "own" if patches.at(dict(device.desired), path) is not None else "unset"
-        )
-        sources[pointer] = {"source": kind} | ({"rollout": rollout} if rollout else {})
-        if default:
-            sources[pointer]["default"] = {"value": default.value, "rollout": default.rollout}
+        source: Fields = {"source": kind} | ({kind: name} if name else {})
+        if default and default.applies:
+            source["rollout"] = default.rollout
+        elif default:
+            source["default"] = {"value": default.value, "rollout": default.rollout, "group": default.group}
+        if default and default.problem:
+            source["problem"] = default.problem
+        sources[pointer] = source
     return sources
 
 
 def _source_text(source: Fields) -> str:
-    text = " ".join(filter(None, (source["source"], source.get("rollout"))))
+    kind = source["source"]
+    text = " ".join(filter(None, (kind, source.get(kind))))
+    if kind == "none":
+        text = "withheld" if "problem" in source else "covered"
     if default := source.get("default"):
-        text += f" (group {default['rollout']}: {cell(default['value'])})"
+        text += f" (group {default['group']}: {cell(default['value'])})"
     return patches.printable(text)
+
+
+def problems(device: Device) -> dict[str, str]:
+    """Returns why defaults are withheld or kept, by JSON Pointer."""
+    return {pointer: each.problem for pointer, each in device.defaults.items() if each.problem}
+
+
+def problem_lines(device: Device) -> list[str]:
+    """Describes each problem once, with its group and fields."""
+    paths: dict[tuple[str, str], list[str]] = {}
+    for pointer, problem in problems(device).items():
+        paths.setdefault((device.defaults[pointer].group, problem), []).append(pointer[1:])
+    return [
+        patches.printable(f"{cut(', '.join(names))} of group {group}: {problem}")
+        for (group, problem), names in paths.items()
+    ]
 
 
 def all_fields(device: Device) -> Fields:
@@ -118,5 +141,9 @@ def print_device(device: Device) -> None:
         source = _source_text(sources[pointer]) if pointer in sources else ""
         rows.append((patches.where(path), *values, path in delta, revision, time_text(time_ms), source))
     print_table(("FIELD", "DESIRED", "REPORTED", "DIFFERS", "REVISION", "TIME", "SOURCE"), rows)
+    for line in problem_lines(device):
+        click.echo(f"problem: {line}")
+    if any(source["source"] == "unknown" for source in sources.values()):
+        note("a device's own credential does not show where its values come from")
     if any(len(patches.dumps(value)) > CELL_CHARS_MAX for value in (*desired.values(), *reported.values())):
         note("long values are truncated: -o json shows them in full")

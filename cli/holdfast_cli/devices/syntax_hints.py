@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
@@ -100,6 +100,15 @@ def checked_patch(
     for warning in list(dict.fromkeys(warnings))[:WARNINGS_MAX]:
         note(f"warning: {warning}")
     return patch
+
+
+def warn_of_fields(documents: Iterable[patches.Json]) -> None:
+    """Prints warnings about names in these settings that are likely mistakes."""
+    warnings = (
+        it for each in documents for path in patches.fields(each) for it in _field_warnings(path, each, {})
+    )
+    for warning in list(dict.fromkeys(warnings))[:WARNINGS_MAX]:
+        note(f"warning: {warning}")
 
 
 def _field_warnings(path: patches.Path, patch: patches.Json, current: patches.Json) -> Iterator[str]:

@@ -4,4 +4,4 @@ from __future__ import annotations
 
 from holdfast_cli.lazy import load_on_use
 
-load_on_use(__name__, "command", "managing", "showing", "typos")
+load_on_use(__name__, "command", "managing", "showing", "typos", "waiting")

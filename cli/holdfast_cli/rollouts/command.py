@@ -21,8 +21,8 @@ from holdfast_cli.commands import (
 from holdfast_cli.devices import assignments, syntax_hints
 from holdfast_cli.devices.selecting import selection_options
 from holdfast_cli.files import device_lists
-from holdfast_cli.parameters import SECONDS
 from holdfast_cli.rollouts import managing
+from holdfast_cli.rollouts.stages import stage_options
 
 EXAMPLES = """
 # How many devices would it change?
@@ -46,6 +46,9 @@ _EXAMPLES = {
 
         # Set a default for a site, including devices that join it later
         $ holdfast rollout start oslo tz=Europe/Oslo --label site=oslo --standing -n fleet
+
+        # Remove a default from that group
+        $ holdfast rollout start oslo-2 --unset tz --label site=oslo --standing -n fleet
     """,
     "status": "# Which devices are bad, and why\n$ holdfast rollout status dim --devices bad -n fleet",
     "pause": "# Hold the rollout over the weekend\n$ holdfast rollout pause dim -n fleet",
@@ -79,39 +82,35 @@ _wait = click.option(
 @click.argument("words", metavar="[PATH=VALUE]...", nargs=-1)
 @click.option("--file", type=_FILE, help="Read a JSON merge patch from this file (- for stdin).")
 @click.option("--literal", is_flag=True, help="Accept names that look like mistakes, such as net.mtu.")
-@click.option("--unset", metavar="PATH", multiple=True, help="Delete this setting. May be repeated.")
+@click.option(
+    "--unset",
+    metavar="PATH",
+    multiple=True,
+    help="Delete this setting, or with --standing this default. May be repeated.",
+)
 @click.option("--all", "all_devices", is_flag=True, help="Select all devices of the namespace.")
 @selection_options
 @click.option("--device", "devices", metavar="NAME", multiple=True, help="Only this device. May be repeated.")
 @click.option("--devices-from", type=_FILE, help="Only devices in this text, CSV or JSON file (- for stdin).")
-@click.option(
-    "--canary", metavar="SHARE|COUNT", help="Size of the first stage, such as 2% or 20. Default: 1%."
-)
-@click.option("--growth", type=float, help="The factor by which each stage grows. Default: 5.")
-@click.option("--rate", type=float, help="Devices written per second. Default: 1000.")
-@click.option(
-    "--soak",
-    type=SECONDS,
-    help="How long a device must stay up after reporting the values to be good. Default: 1m.",
-)
-@click.option(
-    "--deadline",
-    type=SECONDS,
-    help="How long a device has to report the values, or to recover from a crash, before it is bad."
-    " Default: 5m.",
-)
-@click.option(
-    "--max-failures",
-    metavar="SHARE",
-    help="Abort if more than this share of the devices are bad. Default: 10%.",
-)
-@click.option(
-    "--heard-again", is_flag=True, help="Also require a sync or report from each device after the soak time."
-)
+@stage_options
 @click.option(
     "--standing",
     is_flag=True,
-    help="Make the values the defaults of the selected group, including devices that join it later.",
+    help="Change the defaults of the group with this selection, or create that group. With --canary 100%, the"
+    " values count at once.",
+)
+@click.option(
+    "--group",
+    metavar="NAME",
+    default="",
+    help="With --standing: the group's name. Default: that of the group with this selection, or else of the"
+    " rollout.",
+)
+@click.option(
+    "--priority",
+    type=int,
+    help="With --standing: the group's priority. The higher one wins a field that two groups set. Default:"
+    " its present one, or 0.",
 )
 @_wait
 @dry_run_option
@@ -131,8 +130,13 @@ def start(
         raise click.UsageError(f"{name!r} looks like a setting: give the rollout a name first")
     if str(file) == str(devices_from) == "-":
         raise click.UsageError("--file and --devices-from cannot both read stdin")
+    has_priority = settings["priority"] is not None
+    if (settings["group"] or has_priority) and not settings["standing"]:
+        raise click.UsageError("--group and --priority describe a group: add --standing")
     names = [*devices, *(device_lists.names_in(devices_from) if devices_from else ())]
     patch = _patch(words, file, unset, is_literal=literal)
+    if not (patch or has_priority):
+        raise click.UsageError("give PATH=VALUE, --file or --unset")
     settings["devices"] = names or None
     follow = f"if the rollout has started, it continues. See `holdfast rollout status {name} -n {namespace}`"
     work = managing.start(options, namespace, name, patch, selection, settings, waits=wait)
@@ -157,8 +161,6 @@ def _patch(
         if any(other[: len(path)] == path[: len(other)] for other in patches.fields(patch)):
             raise click.UsageError(f"{patches.where(path)} is given twice")
         patches.put(patch, path, None)
-    if not patch:
-        raise click.UsageError("give PATH=VALUE, --file or --unset")
     return patch
 
 
@@ -207,7 +209,8 @@ def resume(options: Options, name: str, namespace: str) -> None:
 def abort(options: Options, name: str, namespace: str) -> None:
     """Ends a rollout, and takes its change back from the devices that have not fetched it.
 
-    Devices that have fetched the change keep it until you run `undo`.
+    Devices that have fetched the change keep it until you run `undo`. A change that already stands for its
+    whole group stays as it is.
     """
     _change(options, namespace, name, "abort")
 

@@ -18,6 +18,7 @@ from holdfast_cli.output import Columns, Fields, count_text, one_line, print_jso
 if TYPE_CHECKING:
     from holdfast.rollouts import Rollout, RolloutDevice
 
+STANDS = "already counts for every sync. Other reads show it once a worker has rewritten the members"
 _DEVICE_COLUMNS: Columns[RolloutDevice] = {
     "DEVICE": ("device", patches.printable),
     "VERDICT": "verdict",
@@ -38,13 +39,16 @@ def print_rollout(options: Options, rollout: Rollout, more: dict[str, Any] | Non
     lines = {
         "rollout": rollout.name + ("" if is_planned else f", started {time_text(rollout.created_ms)}"),
         "state": "planned (dry run: nothing was changed)" if is_planned else rollout.state,
+        "group": rollout.plan["standing"] and _group_text(rollout),
         "reason": rollout.reason,
         "problem": rollout.problem,
         "waits for": not rollout.problem and rollout.waits_for,
         "devices": _devices_text(rollout),
-        "stage": rollout.state in {"planned", "running", "paused"} and _stage_text(rollout),
+        "stage": rollout.state in {"planned", "running", "paused"}
+        and not rollout.stands
+        and _stage_text(rollout),
         "desired": patches.dumps(rollout.desired),
-        "selection": _selection_text(rollout.plan["selection"]),
+        "selection": selection_text(rollout.plan["selection"]),
         "rules": _rules_text(rollout.plan),
         "why": unhappy and f"see `{status} {unhappy}`",
         "next": rollout.state == "aborted" and f"`{undo}` restores the earlier values",
@@ -73,6 +77,24 @@ def _devices_text(rollout: Rollout) -> str:
     return f"{total}{' at its end' if rollout.state in ENDS else ''}: {counts_text(rollout)}"
 
 
+def _group_text(rollout: Rollout) -> str:
+    """Says for whom the change of a group counts now, whatever its worker has done."""
+    name, priority = rollout.plan["group"] or rollout.name, rollout.plan["priority"]
+    if rollout.state == "standing":
+        effect = "counts for all members"
+    elif rollout.state == "planned":
+        effect = "would count " + ("at once" if rollout.stands else "for all members after the last stage")
+    elif rollout.state in {"aborting", "aborted"}:
+        effect = "counts only for the members that had fetched it"
+    elif rollout.state in {"undoing", "undone"}:
+        effect = "counts for nobody"
+    else:
+        effect = STANDS if rollout.stands else "counts only for the members of the stages so far"
+    if rollout.state in {"aborting", "undoing"}:
+        effect += ". Every sync obeys that, and other reads once a worker has rewritten the members"
+    return f"{name}{'' if priority is None else f' with priority {priority}'}: the change {effect}"
+
+
 def _stage_text(rollout: Rollout) -> str:
     if rollout.limit >= rollout.total:
         return f"{rollout.stage}, the last: all devices" + (
@@ -81,15 +103,16 @@ def _stage_text(rollout: Rollout) -> str:
     return f"{rollout.stage}, with up to {count_text(rollout.limit, 'device')}"
 
 
-def _selection_text(chosen: dict[str, Any]) -> str:
+def selection_text(chosen: dict[str, Any]) -> str:
     """Formats the selection as options of `device list`."""
     words = ["--prefix", chosen["prefix"]] if chosen["prefix"] else []
     for name, value in sorted(chosen["labels"].items()):
         words += ["--label", f"{name}={value}"]
-    for condition in chosen["where"]:
+    for condition in chosen.get("where", ()):
         words += ["--where", condition]
-    words += ["--differs"] if chosen["differs"] else []
-    words += ["--silent-for", span_text(chosen["silent_ms"])] if chosen["silent_ms"] else []
+    words += ["--differs"] if chosen.get("differs") else []
+    words += ["--silent-for", span_text(chosen["silent_ms"])] if chosen.get("silent_ms") else []
+    words += ["--default-problems"] if chosen.get("default_problems") else []
     return shlex.join(words)
 
 

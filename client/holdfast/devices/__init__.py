@@ -19,6 +19,7 @@ from holdfast.devices._results import (
     Doubt,
     FleetChange,
     Section,
+    Source,
     Updated,
 )
 
@@ -38,6 +39,7 @@ __all__ = [
     "FleetChange",
     "FleetWatch",
     "Section",
+    "Source",
     "Stamp",
     "Updated",
 ]

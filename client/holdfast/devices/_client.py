@@ -351,6 +351,7 @@ class Devices:
         where: str | Iterable[str] = (),
         differs: bool = False,
         silent_for: float | timedelta = 0,
+        default_problems: bool = False,
         stamps: bool = False,
         on_doubt: Callable[[Doubt], object] | None = None,
         timeout_s: float | None = None,
@@ -372,13 +373,17 @@ class Devices:
             differs: Select devices that have a non-empty `delta` or an `unconfirmed` field.
             silent_for: Select devices that have not been heard from for this many seconds, or ever. A device
                 may appear up to 30 seconds late.
-            stamps: Also fetch the revision and time of each field, as `get` does.
+            default_problems: Select devices that had a `Default` with a `problem` at their last write.
+            stamps: Also fetch the revision, time and source of each field, as `get` does.
             on_doubt: Called at the end with a `Doubt` for each set of devices for which a condition has no
                 clear answer. By default doubts are logged as warnings, but missing fields only if no device
                 matched.
             timeout_s: The timeout for each page. Defaults to the client's timeout.
         """
-        chosen = selection_of(prefix, labels=labels, where=where, differs=differs, silent_for=silent_for)
+        chosen = selection_of(
+            prefix, labels=labels, where=where, differs=differs, silent_for=silent_for,
+            default_problems=default_problems,
+        )  # fmt: skip
         if not (on_doubt is None or callable(on_doubt)):
             raise wrong_type("on_doubt", "a function", on_doubt)
         ask = partial(self._call, timeout_s=timeout_s)
@@ -397,6 +402,7 @@ class Devices:
         where: str | Iterable[str] = (),
         differs: bool = False,
         silent_for: float | timedelta = 0,
+        default_problems: bool = False,
         timeout_s: float | None = None,
     ) -> Counts:
         """Counts the devices that `list` would return, without transferring their documents.
@@ -407,7 +413,10 @@ class Devices:
         Raises:
             InvalidError: `by` produces more than 1000 groups.
         """
-        chosen = selection_of(prefix, labels=labels, where=where, differs=differs, silent_for=silent_for)
+        chosen = selection_of(
+            prefix, labels=labels, where=where, differs=differs, silent_for=silent_for,
+            default_problems=default_problems,
+        )  # fmt: skip
         paths, ask = texts_of(by, "by"), partial(self._call, timeout_s=timeout_s)
         tally, binding, age_ms = Tally(), Binding(), 0
 

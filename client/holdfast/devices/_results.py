@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Self
 
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.section import Stamp
-from holdfast._shared.protocol.argument_types import wrong_type
+from holdfast._shared.protocol.argument_types import invalid, text, wrong_type
 
 
 class Section(dict[str, Any]):
@@ -90,18 +90,47 @@ class Connection:
     rejection_ms: int | None = None
 
 
-class Default(NamedTuple):
-    """The value that a group gives a field of one device.
-
-    Attributes:
-        value: The default.
-        rollout: The name of the group's standing rollout.
-        applies: False if the device has a value of its own, or the field was unset.
-    """
-
+class _DefaultTuple(NamedTuple):
     value: Any
     rollout: str
     applies: bool
+
+
+class Default(_DefaultTuple):
+    """The value that a group gives a field of one device. It unpacks as `(value, rollout, applies)`.
+
+    Attributes:
+        value (Any): The default.
+        rollout (str): The rollout that gave the group this value, or else the group's name.
+        applies (bool): False if the device has a value of its own, the field was unset, or the default is
+            withheld.
+        group: The group's name.
+        problem: Why the default is withheld, or why the device keeps it although no group gives it. Usually
+            None.
+    """
+
+    group: str = ""
+    problem: str | None = None
+
+
+class Source(NamedTuple):
+    """What decides one desired field of a device, as returned by `Device.source`.
+
+    Attributes:
+        kind: One of these:
+
+            - `"own"`: The device's own value, from a patch or a row.
+            - `"rollout"`: A rollout has set or deleted the field, and its undo would revert that.
+            - `"group"`: A group's default.
+            - `"fallback"`: What the device had reported before it got a value that it has lost again.
+            - `"unset"`: The field was unset for this device, so it gets no default.
+            - `"unknown"`: The document does not say, because the caller is the device itself, or because
+              `Devices.list` was called without `stamps=True`.
+        name: The name of the rollout or group, and otherwise None.
+    """
+
+    kind: str
+    name: str | None = None
 
 
 class _Sourced(_Aged):
@@ -111,6 +140,9 @@ class _Sourced(_Aged):
     row_deleted: bool | None = None
     rollouts: Mapping[str, str] = MappingProxyType({})
     defaults: Mapping[str, Default] = MappingProxyType({})
+    unset: tuple[str, ...] = ()
+    fallbacks: tuple[str, ...] = ()
+    _hides_sources: bool = False
 
 
 @dataclass(frozen=True)
@@ -130,9 +162,13 @@ class Device(_Sourced):
             and jumps after a restore or a copy.
         row_version (int | None): The highest `row_version` of any update, or None if no update had one.
         row_deleted (bool | None): If the latest row had no settings, whether it was deleted or is live.
-        rollouts (Mapping[str, str]): The rollout that has set a field, by JSON Pointer. Other settings are
-            the device's own. `Devices.list` fills this and `defaults` in only with `stamps=True`.
-        defaults (Mapping[str, Default]): The defaults of the device's groups, by JSON Pointer.
+        rollouts (Mapping[str, str]): The rollout that has set a field, by JSON Pointer. `Devices.list` fills
+            this and the next three in only with `stamps=True`. `source` combines them.
+        defaults (Mapping[str, Default]): The defaults of the device's groups, by JSON Pointer, including
+            those that do not apply.
+        unset (tuple[str, ...]): The JSON Pointers of fields that were unset, so that they get no default.
+        fallbacks (tuple[str, ...]): The JSON Pointers of fields that have what the device had reported before
+            it got a value that it has lost again.
         age_ms (int): How stale the document may be if it came from a mirror, or 0 if it came from the
             primary.
         unfetched (bool): Whether a rollout is waiting for the device to fetch its settings.
@@ -152,6 +188,37 @@ class Device(_Sourced):
     delta: dict[str, Any]
     created_ms: int
     heard_ms: int | None
+
+    def source(self, path: str) -> Source | None:
+        """Returns what decides a desired field, or None if it has no value and nothing keeps one away.
+
+        ```python
+        device.source("net/mtu")  # Source(kind="group", name="oslo")
+        ```
+
+        Args:
+            path: The path of one field, with or without a leading slash.
+
+        Raises:
+            InvalidError: The path names an object, whose fields may have different sources.
+        """
+        pointer = "/" + text(path, "path").removeprefix("/")
+        value = patches.at(dict(self.desired), patches.path_of(pointer))
+        if isinstance(value, dict) and value:
+            field = patches.where(next(iter(patches.fields(value, patches.path_of(pointer)))))
+            raise invalid("path", f"names an object: give one of its fields, such as {field}")
+        if value is not None and (self._hides_sources or not self.desired.stamps):
+            return Source("unknown")
+        if (default := self.defaults.get(pointer)) and default.applies:
+            return Source("group", default.group)
+        if pointer in self.fallbacks:
+            return Source("fallback")
+        if pointer in self.rollouts:
+            return Source("rollout", self.rollouts[pointer])
+        if value is not None:
+            return Source("own")
+        is_unset = any(f"{pointer}/".startswith(f"{each}/") for each in self.unset)
+        return Source("unset") if is_unset else None
 
 
 @dataclass(frozen=True)
@@ -205,7 +272,7 @@ class Updated(int):
 
 def updated_of(message: Any) -> Updated:
     updated = Updated(message.revision)
-    patched = {field.name: json.loads(text) for field, text in message.changes.ListFields()}
+    patched = {field.name: json.loads(patch) for field, patch in message.changes.ListFields()}
     updated.version, updated.created, updated.resent = (
         message.version,
         message.created,
@@ -246,12 +313,7 @@ def device_of(message: Any, age_ms: int) -> Device:
         object.__setattr__(device, "row_version", message.row_version)
     if message.HasField("row_deleted"):
         object.__setattr__(device, "row_deleted", message.row_deleted)
-    if message.rollouts:
-        object.__setattr__(device, "rollouts", dict(message.rollouts))
-    if defaults := {
-        it.path: Default(json.loads(it.value), it.rollout, it.applies) for it in message.defaults
-    }:
-        object.__setattr__(device, "defaults", defaults)
+    _add_sources(device, message)
     if message.unfetched:
         object.__setattr__(device, "unfetched", True)
     if message.unconfirmed:
@@ -259,6 +321,25 @@ def device_of(message: Any, age_ms: int) -> Device:
     if given := {field.name: value for field, value in message.connection.ListFields()}:
         object.__setattr__(device, "connection", Connection(**given))
     return device
+
+
+def _add_sources(device: Device, message: Any) -> None:
+    if message.rollouts:
+        object.__setattr__(device, "rollouts", dict(message.rollouts))
+    if message.defaults:
+        object.__setattr__(device, "defaults", {each.path: _default(each) for each in message.defaults})
+    if message.unset:
+        object.__setattr__(device, "unset", tuple(message.unset))
+    if message.fallbacks:
+        object.__setattr__(device, "fallbacks", tuple(message.fallbacks))
+    if not message.HasField("labels"):  # the caller is the device itself
+        object.__setattr__(device, "_hides_sources", True)
+
+
+def _default(message: Any) -> Default:
+    default = Default(json.loads(message.value), message.rollout, message.applies)
+    default.group, default.problem = message.group or message.rollout, message.problem or None
+    return default
 
 
 def _section(message: Any) -> Section:

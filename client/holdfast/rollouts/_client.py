@@ -4,38 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import builtins
-import re
 from collections.abc import AsyncIterator, Iterable, Mapping
-from datetime import timedelta
-from numbers import Integral
 from typing import Any, Final
 
 from holdfast._blocking.adapters import Adapter, blocking, iterating
-from holdfast._session import unary
 from holdfast._session.binding import Binding
-from holdfast._session.session import Session
-from holdfast._shared import system
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.selection import selection_of, texts_of
 from holdfast._shared.protocol.argument_types import flag, invalid, real, text
-from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import is_transient
 from holdfast._shared.rollouts import Outcome
 from holdfast._shared.text import seconds_text
 from holdfast.errors import HoldfastError, Reason, error
+from holdfast.rollouts import _calls
+from holdfast.rollouts._plans import Duration, priority_of, stages_of
 from holdfast.rollouts._results import Rollout, RolloutDevice, rollout_of
 from holdfast.v1 import rollouts_pb2 as pb
 from holdfast.v1.devices_pb2 import DeviceSelection
 
-START_S: Final = 600.0
-"""The default timeout of `start`, which is the longest that any call may take."""
 POLL_S: Final = 0.25
-DURATION_S_MAX: Final = 30 * 86_400
-_PERCENT: Final = re.compile(r"([0-9]*\.?[0-9]+) ?%")
-_COUNT: Final = re.compile(r"[0-9]{1,15}")
 _Change = pb.RolloutsChangeRequest
-
-Duration = float | timedelta
 
 
 class Rollouts:
@@ -64,6 +52,7 @@ class Rollouts:
         where: str | Iterable[str] = (),
         differs: bool = False,
         silent_for: Duration = 0,
+        default_problems: bool = False,
         devices: Iterable[str] | None = None,
         all_devices: bool = False,
         canary: int | str | None = None,
@@ -74,6 +63,8 @@ class Rollouts:
         max_failures: str | None = None,
         heard_again: bool = False,
         standing: bool = False,
+        group: str = "",
+        priority: int | None = None,
         dry_run: bool = False,
         timeout_s: float | None = None,
     ) -> Rollout:
@@ -89,6 +80,7 @@ class Rollouts:
             where: Select devices that meet these conditions, such as `"reported/firmware < 1.2"`.
             differs: Select devices that are not in sync with their desired settings.
             silent_for: Select devices that have not been heard from for this long.
+            default_problems: Select devices that have a `Default` with a `problem`.
             devices: Select only the devices with these names.
             all_devices: Select every device of the namespace.
             canary: The size of the first stage, as a number of devices or a percentage. Defaults to "1%".
@@ -98,7 +90,13 @@ class Rollouts:
             deadline: How long a device has to report the values or recover from a crash. Defaults to 300.
             max_failures: Abort if more than this percentage of the devices are bad. Defaults to "10%".
             heard_again: Require each device to sync or report again after the soak time.
-            standing: Keep the values as the group's defaults, including for devices that join it later.
+            standing: Change the defaults of the group with this prefix and these labels, or create that
+                group. None in `desired` then removes a default. With a canary of "100%", the values count
+                at once.
+            group: With `standing`, the group's name. Defaults to that of the group with this selection, or
+                else to `name`.
+            priority: With `standing`, the group's priority. Defaults to its present one, or 0. Changing it
+                needs a canary of "100%".
             dry_run: Only check and count the devices.
             timeout_s: The timeout for this call, which examines all devices, at most 600 seconds. By default
                 it has the client's timeout to reach the cluster, and then 600 seconds.
@@ -106,31 +104,27 @@ class Rollouts:
         Raises:
             InvalidError: No device is selected, one would violate the schema, or another rollout overlaps.
         """
-        chosen = selection_of(prefix, labels=labels, where=where, differs=differs, silent_for=silent_for)
+        chosen = selection_of(
+            prefix, labels=labels, where=where, differs=differs, silent_for=silent_for,
+            default_problems=default_problems,
+        )  # fmt: skip
         plan = pb.RolloutPlan(
             desired=patches.dumps(patches.checked(desired, "desired")),
             selection=_unless_empty(chosen, all_devices),
             devices=_names(devices),
-            growth=None if growth is None else real(growth, "growth"),
-            rate=None if rate is None else real(rate, "rate"),
-            soak_ms=_ms(soak, "soak", 0),
-            deadline_ms=_ms(deadline, "deadline", 0.001),
-            max_failures_percent=None if max_failures is None else _percent(max_failures, "max_failures"),
-            heard_again=flag(heard_again, "heard_again"),
             standing=flag(standing, "standing"),
-            **_canary(canary),
+            group=text(group, "group"),
+            priority=None if priority is None else priority_of(priority),
         )
-        request = pb.RolloutsStartRequest(name=text(name, "name"), plan=plan, all_devices=all_devices)
-        return await self._start(request, timeout_s, dry_run=flag(dry_run, "dry_run"))
-
-    async def _start(
-        self, request: pb.RolloutsStartRequest, timeout_s: float | None, *, dry_run: bool
-    ) -> Rollout:
-        if timeout_s is None:  # without a cluster, Start itself would try for minutes
-            await self._call(pb.RolloutsListRequest(), None)
-            timeout_s = START_S
-        request.request_id, request.dry_run = _random_id(), dry_run
-        return rollout_of((await self._call(request, timeout_s)).rollout)
+        stages = stages_of(
+            canary=canary, growth=growth, rate=rate, soak=soak, deadline=deadline, max_failures=max_failures,
+            heard_again=heard_again,
+        )  # fmt: skip
+        plan.MergeFrom(stages)
+        request = pb.RolloutsStartRequest(
+            name=text(name, "name"), plan=plan, all_devices=all_devices, dry_run=flag(dry_run, "dry_run")
+        )
+        return rollout_of((await _calls.start(self._client, request, timeout_s)).rollout)
 
     async def get(self, name: str, *, timeout_s: float | None = None) -> Rollout:
         """Returns the rollout with its state and verdicts."""
@@ -153,7 +147,8 @@ class Rollouts:
     async def abort(self, name: str, *, timeout_s: float | None = None) -> Rollout:
         """Aborts a rollout, and withdraws the change from devices that have not fetched it.
 
-        Call `wait` to wait until the abort is complete.
+        Call `wait` to wait until the abort is complete. A change that already stands for its whole group
+        stays as it is: call `undo` to take it back.
         """
         return await self._change(name, _Change.ACTION_ABORT, timeout_s)
 
@@ -215,24 +210,7 @@ class Rollouts:
         return rollout_of((await self._call(request, timeout_s)).rollout)
 
     async def _call(self, request: Any, timeout_s: float | None) -> Any:
-        client = self._client
-        client._home.check()
-        if not isinstance(client._backend, Session):
-            raise invalid("client", "a fake has no worker, so it has no rollouts: use `holdfast dev`")
-        request.namespace = client.namespace
-        rpc, data = rpc_of(request), request.SerializeToString()
-        is_start = isinstance(request, pb.RolloutsStartRequest)
-        limit_s = client._timeout(timeout_s)
-        answer = await unary.call(
-            client._backend,
-            rpc.path,
-            data,
-            limit_s,
-            repeated=(lambda _: data) if is_start else None,
-            once=isinstance(request, pb.RolloutsChangeRequest),
-            waits_s=limit_s if is_start else 0,
-        )
-        return rpc.response.FromString(answer)
+        return await _calls.call(self._client, request, timeout_s)
 
 
 def _unless_empty(chosen: DeviceSelection, all_devices: bool) -> DeviceSelection | None:
@@ -245,33 +223,6 @@ def _names(devices: Iterable[str] | None) -> list[str]:
     if devices is not None and not names:
         raise invalid("devices", "is empty, so it matches no device. For all devices, leave it out")
     return names
-
-
-def _ms(given: Duration | None, field: str, lowest_s: float) -> int | None:
-    """Validates a duration and converts it to milliseconds. Nodes check it too, but report bounds in ms."""
-    if given is None:
-        return None
-    seconds = given.total_seconds() if isinstance(given, timedelta) else real(given, field)
-    if not lowest_s <= seconds <= DURATION_S_MAX:
-        raise invalid(field, f"must be from {lowest_s:g} seconds to 30 days, not {seconds:g} seconds")
-    return round(1000 * seconds)
-
-
-def _percent(given: object, field: str, other: str = "") -> float:
-    """Parses a percentage. A bare number is rejected, because 0.5 could mean 50% or 0.5%."""
-    if given in (0, "0"):
-        return 0
-    if not isinstance(given, str) or not (matched := _PERCENT.fullmatch(given)):
-        raise invalid(field, f'must be a share such as "5%"{other}, not {given!r}')
-    return float(matched[1])
-
-
-def _canary(given: int | str | None) -> dict[str, Any]:
-    if given is None:
-        return {}
-    if isinstance(given, str | Integral) and _COUNT.fullmatch(str(given)):
-        return {"canary_devices": int(given)}
-    return {"canary_percent": _percent(given, "canary", ", or a number of devices")}
 
 
 class BlockingRollouts(Adapter[Rollouts]):
@@ -289,7 +240,3 @@ class BlockingRollouts(Adapter[Rollouts]):
     undo = blocking(Rollouts.undo)
     wait = blocking(Rollouts.wait)
     devices = iterating(Rollouts.devices)
-
-
-def _random_id() -> str:
-    return system.random_bytes(8).hex()

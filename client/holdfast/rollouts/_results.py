@@ -18,7 +18,7 @@ class Rollout:
         namespace: The namespace of its devices.
         name: The rollout's name.
         state: One of "running", "paused", "standing", "done", "aborting", "aborted", "undoing" and "undone",
-            or "planned" for a dry run.
+            or "planned" for a dry run. A rollout that changes a group ends as "standing" instead of "done".
         reason: Why the rollout aborted itself, or None if it did not.
         problem: Why the rollout is stuck (no worker runs it, or too few devices respond), or None if it is
             not.
@@ -31,6 +31,8 @@ class Rollout:
         created_ms: When the rollout was created, as a Unix time in milliseconds.
         waits_for: What must happen before the rollout continues, or None if it has ended or is only planned.
         verdicts: How many devices are good, bad, unknown, waiting and overridden.
+        stands: Whether it changes a group, and already counts for every sync of every member. Other reads
+            follow as a worker rewrites the members. In a dry run: whether it would count at once.
     """
 
     namespace: str
@@ -47,6 +49,7 @@ class Rollout:
     created_ms: int
     waits_for: str | None = None
     verdicts: dict[str, int] = field(default_factory=dict)
+    stands: bool = False
 
     @property
     def is_settled(self) -> bool:
@@ -77,9 +80,11 @@ def rollout_of(message: pb.Rollout) -> Rollout:
     plan, chosen = message.plan, message.plan.selection
     names = ("growth", "rate", "soak_ms", "deadline_ms", "max_failures_percent", "heard_again", "standing")
     settings = {name: getattr(plan, name) for name in (plan.WhichOneof("canary"), *names) if name}
+    settings["group"] = plan.group or None
+    settings["priority"] = plan.priority if plan.HasField("priority") else None
     settings["selection"] = {
         "prefix": chosen.prefix, "labels": dict(chosen.labels), "where": list(chosen.where),
-        "differs": chosen.differs, "silent_ms": chosen.silent_ms,
+        "differs": chosen.differs, "silent_ms": chosen.silent_ms, "default_problems": chosen.default_problems,
     }  # fmt: skip
     counts = {outcome.value: 0 for outcome in Outcome} | {DELETED: 0} | dict(message.counts)
     return Rollout(
@@ -97,4 +102,5 @@ def rollout_of(message: pb.Rollout) -> Rollout:
         message.created_ms,
         message.waits_for or None,
         verdicts_of(counts, message.state) | dict(message.verdicts),
+        message.stands,
     )

@@ -39,6 +39,7 @@ def selection_of(
     where: str | Iterable[str] = (),
     differs: bool = False,
     silent_for: Any = 0,
+    default_problems: bool = False,
 ) -> pb.DeviceSelection:
     """Builds a selection from the arguments of `Devices.list`, or raises INVALID.
 
@@ -54,6 +55,7 @@ def selection_of(
         where=texts_of(where, "where"),
         differs=flag(differs, "differs"),
         silent_ms=round(1000 * seconds),
+        default_problems=flag(default_problems, "default_problems"),
     )
     Selection(message, run=0)
     return message
