@@ -48,6 +48,7 @@ async def get(
     if options.operation.get.level != types_pb2.LEVEL_LINEARIZABLE and not request.fetch:
         value, revision = await store.read_at(request.device.encode(), options, mirror)
         document = Document(request.device, value, revision, store.now_ms, store.home)
+        document.groups = store.groups
         if not document.has_leapt:
             return await methods.response_to_get(store, request, document)
     response = await methods.get(store, request)

@@ -16,6 +16,7 @@ from weakref import WeakValueDictionary
 
 from holdfast._shared.device_rules import NO_RULES
 from holdfast._shared.documents import checks, methods
+from holdfast._shared.documents.groups import Groups
 from holdfast._shared.documents.home import Home, home_of
 from holdfast._shared.protocol.arguments import checked_namespace
 from holdfast.errors import BusyError, HoldfastError, Reason, error
@@ -344,6 +345,10 @@ class DevicesService:
         has_small_disk = memory.disk is not None and memory.disk.keys_bytes_max < 2 * memory.keys_bytes_max
         return self._core.metadata.splits_by_size and not has_small_disk
 
+    def groups_of(self, namespace: str) -> Groups:
+        """Returns the namespace's groups, as far as this node knows them."""
+        return self.own_store(namespace).groups
+
     def mirror_of(self, namespace: str) -> Mirror:
         """Returns the namespace's mirror setting, as far as this node knows it."""
         space = self._core.namespaces.get(namespace)
@@ -472,9 +477,8 @@ def _hide_from_device(response: Any) -> None:
     """Removes labels, defaults and the names of rollouts. They can reveal which group a device is in."""
     for _, part in response.ListFields():
         if isinstance(part, pb.DeviceDocument):
-            part.ClearField("labels")
-            part.ClearField("rollouts")
-            part.ClearField("defaults")
+            for name in ("labels", "rollouts", "defaults", "unset", "fallbacks"):
+                part.ClearField(name)
 
 
 def _wake(turn: asyncio.Future[HoldfastError | None], _: Ticket, refusal: HoldfastError | None) -> None:

@@ -87,6 +87,7 @@ class _Reader:
     def __init__(self, context: NodeContext, service: DevicesService, frame: Batch) -> None:
         self._names = service.names_of(frame.namespace)
         self._home, self._mirror = service.home(frame.namespace), service.mirror_of(frame.namespace)
+        self._groups = service.groups_of(frame.namespace)
         self._count = partial(context.traffic.called, _GET_LABEL, context.now() - frame.began)
 
     def response(self, op: Op, call: DeviceCall, result: OpResult, origin: Origin) -> bytes | None:
@@ -119,6 +120,7 @@ class _Reader:
         response = views.copied(StoredDocument(call.device, value, revision, self._home), call.view)
         if response is None:
             document = Document(call.device, value, revision, now_ms, self._home)
+            document.groups = self._groups
             if document.has_leapt or views.needs_bridge_run(document, call.view):
                 return None
             response = views.response(document, call.view)

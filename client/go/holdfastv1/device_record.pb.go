@@ -589,8 +589,9 @@ type DeviceRecord_Mark struct {
 	// The rollout's last step that wrote the document. Steps up to this one have no effect.
 	Step uint64 `protobuf:"varint,3,opt,name=step,proto3" json:"step,omitempty"`
 	// A JSON array with [path, depth, predecessor, holder] for each field: see marks.py.
-	Fields   string `protobuf:"bytes,4,opt,name=fields,proto3" json:"fields,omitempty"`
-	Standing bool   `protobuf:"varint,5,opt,name=standing,proto3" json:"standing,omitempty"`
+	Fields string `protobuf:"bytes,4,opt,name=fields,proto3" json:"fields,omitempty"`
+	// It has the defaults of a standing rollout of 0.7.0 or earlier. See old_marks.py.
+	Standing bool `protobuf:"varint,5,opt,name=standing,proto3" json:"standing,omitempty"`
 	// The values were taken back, or never given.
 	Withdrawn bool `protobuf:"varint,6,opt,name=withdrawn,proto3" json:"withdrawn,omitempty"`
 	// The device had or reported the values before, so it proves nothing about them.
@@ -610,22 +611,8 @@ type DeviceRecord_Mark struct {
 	// The trial of the rollout's values or, after an undo, of the restored values. Absent in a mark that was stored
 	// without trials.
 	Trial *DeviceRecord_Trial `protobuf:"bytes,15,opt,name=trial,proto3" json:"trial,omitempty"`
-	// A JSON array with [path, value] for each default that does not apply, because the device has its own.
-	Covered string `protobuf:"bytes,16,opt,name=covered,proto3" json:"covered,omitempty"`
-	// If false, a default that `fields` and `desired` both lack may have been unset for this device.
-	KnowsUnsets bool `protobuf:"varint,17,opt,name=knows_unsets,json=knowsUnsets,proto3" json:"knows_unsets,omitempty"`
-	// The device left the group while silence would have made it bad, and has not answered since. Its deadline is
-	// measured from this time.
-	OwedMs *int64 `protobuf:"zigzag64,18,opt,name=owed_ms,json=owedMs,proto3,oneof" json:"owed_ms,omitempty"`
-	// Present once the device has lost a default, to an own value or by leaving the group. A JSON array with [path,
-	// value] for each that it had fetched, and has not reported. Empty: none.
-	Unproven *string `protobuf:"bytes,19,opt,name=unproven,proto3,oneof" json:"unproven,omitempty"`
 	// The device has answered a value with one of its own, whoever has decided the field since.
 	HasRefused bool `protobuf:"varint,20,opt,name=has_refused,json=hasRefused,proto3" json:"has_refused,omitempty"`
-	// The rollout was aborted while the device was not good, so a default that it loses must not return.
-	IsSuspect bool `protobuf:"varint,21,opt,name=is_suspect,json=isSuspect,proto3" json:"is_suspect,omitempty"`
-	// A checksum of each label that its group selects by. A device that lacks one gets no covered default.
-	Labels []uint32 `protobuf:"fixed32,22,rep,packed,name=labels,proto3" json:"labels,omitempty"`
 	// Level 9. The group whose values the rollout changes. The mark is then a trial record, and has no predecessors.
 	Group         string `protobuf:"bytes,23,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -767,53 +754,11 @@ func (x *DeviceRecord_Mark) GetTrial() *DeviceRecord_Trial {
 	return nil
 }
 
-func (x *DeviceRecord_Mark) GetCovered() string {
-	if x != nil {
-		return x.Covered
-	}
-	return ""
-}
-
-func (x *DeviceRecord_Mark) GetKnowsUnsets() bool {
-	if x != nil {
-		return x.KnowsUnsets
-	}
-	return false
-}
-
-func (x *DeviceRecord_Mark) GetOwedMs() int64 {
-	if x != nil && x.OwedMs != nil {
-		return *x.OwedMs
-	}
-	return 0
-}
-
-func (x *DeviceRecord_Mark) GetUnproven() string {
-	if x != nil && x.Unproven != nil {
-		return *x.Unproven
-	}
-	return ""
-}
-
 func (x *DeviceRecord_Mark) GetHasRefused() bool {
 	if x != nil {
 		return x.HasRefused
 	}
 	return false
-}
-
-func (x *DeviceRecord_Mark) GetIsSuspect() bool {
-	if x != nil {
-		return x.IsSuspect
-	}
-	return false
-}
-
-func (x *DeviceRecord_Mark) GetLabels() []uint32 {
-	if x != nil {
-		return x.Labels
-	}
-	return nil
 }
 
 func (x *DeviceRecord_Mark) GetGroup() string {
@@ -1120,7 +1065,9 @@ type DeviceRecord_Inheritance struct {
 	// A JSON object that says for each group why the device differs from its rule.
 	Problems string `protobuf:"bytes,4,opt,name=problems,proto3" json:"problems,omitempty"`
 	// A JSON object with the group that gave each path in 0.7.0, although an older one has the same priority.
-	Winners       string `protobuf:"bytes,5,opt,name=winners,proto3" json:"winners,omitempty"`
+	Winners string `protobuf:"bytes,5,opt,name=winners,proto3" json:"winners,omitempty"`
+	// A digest of the rules that `desired` was composed from. 0: the device was in no group.
+	Digest        uint64 `protobuf:"fixed64,6,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1190,6 +1137,13 @@ func (x *DeviceRecord_Inheritance) GetWinners() string {
 	return ""
 }
 
+func (x *DeviceRecord_Inheritance) GetDigest() uint64 {
+	if x != nil {
+		return x.Digest
+	}
+	return 0
+}
+
 // A JSON Pointer, beginning with the section, that a write has deleted or replaced.
 type DeviceRecord_Intents_Erasure struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1247,7 +1201,7 @@ var File_holdfast_v1_device_record_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
-	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xcc\x18\n" +
+	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xaa\x17\n" +
 	"\fDeviceRecord\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x1e\n" +
@@ -1297,7 +1251,7 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\atime_ms\x18\x04 \x01(\x12R\x06timeMs\x12\x18\n" +
 	"\acreated\x18\x05 \x01(\bR\acreated\x12\x18\n" +
 	"\aversion\x18\x06 \x01(\rR\aversion\x12\x18\n" +
-	"\aoutcome\x18\a \x01(\rR\aoutcome\x1a\xdc\x05\n" +
+	"\aoutcome\x18\a \x01(\rR\aoutcome\x1a\xa2\x04\n" +
 	"\x04Mark\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -1316,22 +1270,12 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\brestored\x18\r \x01(\tR\brestored\x12\x1f\n" +
 	"\vrestored_ms\x18\x0e \x01(\x12R\n" +
 	"restoredMs\x125\n" +
-	"\x05trial\x18\x0f \x01(\v2\x1f.holdfast.v1.DeviceRecord.TrialR\x05trial\x12\x18\n" +
-	"\acovered\x18\x10 \x01(\tR\acovered\x12!\n" +
-	"\fknows_unsets\x18\x11 \x01(\bR\vknowsUnsets\x12\x1c\n" +
-	"\aowed_ms\x18\x12 \x01(\x12H\x02R\x06owedMs\x88\x01\x01\x12\x1f\n" +
-	"\bunproven\x18\x13 \x01(\tH\x03R\bunproven\x88\x01\x01\x12\x1f\n" +
+	"\x05trial\x18\x0f \x01(\v2\x1f.holdfast.v1.DeviceRecord.TrialR\x05trial\x12\x1f\n" +
 	"\vhas_refused\x18\x14 \x01(\bR\n" +
-	"hasRefused\x12\x1d\n" +
-	"\n" +
-	"is_suspect\x18\x15 \x01(\bR\tisSuspect\x12\x16\n" +
-	"\x06labels\x18\x16 \x03(\aR\x06labels\x12\x14\n" +
+	"hasRefused\x12\x14\n" +
 	"\x05group\x18\x17 \x01(\tR\x05groupB\v\n" +
 	"\t_given_msB\r\n" +
-	"\v_fetched_msB\n" +
-	"\n" +
-	"\b_owed_msB\v\n" +
-	"\t_unproven\x1a\xed\x01\n" +
+	"\v_fetched_msJ\x04\b\x10\x10\x14J\x04\b\x15\x10\x16J\x04\b\x16\x10\x17\x1a\xed\x01\n" +
 	"\x05Trial\x12\x17\n" +
 	"\asoak_ms\x18\x01 \x01(\x04R\x06soakMs\x12\x18\n" +
 	"\aunasked\x18\x02 \x01(\bR\aunasked\x12\x10\n" +
@@ -1364,13 +1308,14 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\aErasure\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevisionB\x13\n" +
-	"\x11_initial_revision\x1a\x95\x01\n" +
+	"\x11_initial_revision\x1a\xad\x01\n" +
 	"\vInheritance\x12\x1c\n" +
 	"\tinherited\x18\x01 \x01(\tR\tinherited\x12\x14\n" +
 	"\x05unset\x18\x02 \x01(\tR\x05unset\x12\x1c\n" +
 	"\tfallbacks\x18\x03 \x01(\tR\tfallbacks\x12\x1a\n" +
 	"\bproblems\x18\x04 \x01(\tR\bproblems\x12\x18\n" +
-	"\awinners\x18\x05 \x01(\tR\awinnersB\v\n" +
+	"\awinners\x18\x05 \x01(\tR\awinners\x12\x16\n" +
+	"\x06digest\x18\x06 \x01(\x06R\x06digestB\v\n" +
 	"\t_heard_msB\x0e\n" +
 	"\f_row_versionB\x0f\n" +
 	"\r_row_revisionB\x0e\n" +

@@ -11,7 +11,7 @@ from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.documents import methods
 from holdfast._shared.documents.fleet_changes import change_of
-from holdfast._shared.documents.groups import NO_GROUPS
+from holdfast._shared.documents.groups import Groups
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.store import SCHEMA_KEY, Store, find, read_bridge_run, save_version
@@ -61,7 +61,7 @@ class FakeDevices:
     may_read_all = True
     searches_at_shards = found_tombstone = is_hashed = False
     elapsed_ms = age_ms = 0
-    home, groups = Home(0), NO_GROUPS
+    home, groups = Home(0), Groups(is_adopted=True)
     namespace = "NAMESPACE"  # only for commands in messages, which no fake runs
 
     def __init__(self, backend: Any) -> None:

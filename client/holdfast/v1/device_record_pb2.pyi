@@ -136,13 +136,7 @@ class DeviceRecord(_message.Message):
         RESTORED_FIELD_NUMBER: _builtins.int
         RESTORED_MS_FIELD_NUMBER: _builtins.int
         TRIAL_FIELD_NUMBER: _builtins.int
-        COVERED_FIELD_NUMBER: _builtins.int
-        KNOWS_UNSETS_FIELD_NUMBER: _builtins.int
-        OWED_MS_FIELD_NUMBER: _builtins.int
-        UNPROVEN_FIELD_NUMBER: _builtins.int
         HAS_REFUSED_FIELD_NUMBER: _builtins.int
-        IS_SUSPECT_FIELD_NUMBER: _builtins.int
-        LABELS_FIELD_NUMBER: _builtins.int
         GROUP_FIELD_NUMBER: _builtins.int
         id: _builtins.int
         """A hash of the job's id."""
@@ -152,6 +146,7 @@ class DeviceRecord(_message.Message):
         fields: _builtins.str
         """A JSON array with [path, depth, predecessor, holder] for each field: see marks.py."""
         standing: _builtins.bool
+        """It has the defaults of a standing rollout of 0.7.0 or earlier. See old_marks.py."""
         withdrawn: _builtins.bool
         """The values were taken back, or never given."""
         unchanged: _builtins.bool
@@ -168,22 +163,8 @@ class DeviceRecord(_message.Message):
         restored: _builtins.str
         """A JSON array with [path, value, is_fallback] for each field that was taken back after the device had fetched it."""
         restored_ms: _builtins.int
-        covered: _builtins.str
-        """A JSON array with [path, value] for each default that does not apply, because the device has its own."""
-        knows_unsets: _builtins.bool
-        """If false, a default that `fields` and `desired` both lack may have been unset for this device."""
-        owed_ms: _builtins.int
-        """The device left the group while silence would have made it bad, and has not answered since. Its deadline is
-        measured from this time.
-        """
-        unproven: _builtins.str
-        """Present once the device has lost a default, to an own value or by leaving the group. A JSON array with [path,
-        value] for each that it had fetched, and has not reported. Empty: none.
-        """
         has_refused: _builtins.bool
         """The device has answered a value with one of its own, whoever has decided the field since."""
-        is_suspect: _builtins.bool
-        """The rollout was aborted while the device was not good, so a default that it loses must not return."""
         group: _builtins.str
         """Level 9. The group whose values the rollout changes. The mark is then a trial record, and has no predecessors."""
         @_builtins.property
@@ -191,10 +172,6 @@ class DeviceRecord(_message.Message):
             """The trial of the rollout's values or, after an undo, of the restored values. Absent in a mark that was stored
             without trials.
             """
-
-        @_builtins.property
-        def labels(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-            """A checksum of each label that its group selects by. A device that lacks one gets no covered default."""
 
         def __init__(
             self,
@@ -214,35 +191,21 @@ class DeviceRecord(_message.Message):
             restored: _builtins.str = ...,
             restored_ms: _builtins.int = ...,
             trial: Global___DeviceRecord.Trial | None = ...,
-            covered: _builtins.str = ...,
-            knows_unsets: _builtins.bool = ...,
-            owed_ms: _builtins.int | None = ...,
-            unproven: _builtins.str | None = ...,
             has_refused: _builtins.bool = ...,
-            is_suspect: _builtins.bool = ...,
-            labels: _abc.Iterable[_builtins.int] | None = ...,
             group: _builtins.str = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "_owed_ms", b"_owed_ms", "_unproven", b"_unproven", "fetched_ms", b"fetched_ms", "given_ms", b"given_ms", "owed_ms", b"owed_ms", "trial", b"trial", "unproven", b"unproven"]  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "fetched_ms", b"fetched_ms", "given_ms", b"given_ms", "trial", b"trial"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "_owed_ms", b"_owed_ms", "_unproven", b"_unproven", "answered", b"answered", "covered", b"covered", "fallbacks", b"fallbacks", "fetched_ms", b"fetched_ms", "fields", b"fields", "given_ms", b"given_ms", "group", b"group", "has_refused", b"has_refused", "id", b"id", "is_suspect", b"is_suspect", "knows_unsets", b"knows_unsets", "labels", b"labels", "listen_ms", b"listen_ms", "name", b"name", "owed_ms", b"owed_ms", "restored", b"restored", "restored_ms", b"restored_ms", "standing", b"standing", "step", b"step", "trial", b"trial", "unchanged", b"unchanged", "unproven", b"unproven", "withdrawn", b"withdrawn"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "answered", b"answered", "fallbacks", b"fallbacks", "fetched_ms", b"fetched_ms", "fields", b"fields", "given_ms", b"given_ms", "group", b"group", "has_refused", b"has_refused", "id", b"id", "listen_ms", b"listen_ms", "name", b"name", "restored", b"restored", "restored_ms", b"restored_ms", "standing", b"standing", "step", b"step", "trial", b"trial", "unchanged", b"unchanged", "withdrawn", b"withdrawn"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__fetched_ms: _TypeAlias = _typing.Literal["fetched_ms"]  # noqa: Y015
         _WhichOneofArgType__fetched_ms: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms"]  # noqa: Y015
         _WhichOneofReturnType__given_ms: _TypeAlias = _typing.Literal["given_ms"]  # noqa: Y015
         _WhichOneofArgType__given_ms: _TypeAlias = _typing.Literal["_given_ms", b"_given_ms"]  # noqa: Y015
-        _WhichOneofReturnType__owed_ms: _TypeAlias = _typing.Literal["owed_ms"]  # noqa: Y015
-        _WhichOneofArgType__owed_ms: _TypeAlias = _typing.Literal["_owed_ms", b"_owed_ms"]  # noqa: Y015
-        _WhichOneofReturnType__unproven: _TypeAlias = _typing.Literal["unproven"]  # noqa: Y015
-        _WhichOneofArgType__unproven: _TypeAlias = _typing.Literal["_unproven", b"_unproven"]  # noqa: Y015
         @_typing.overload
         def WhichOneof(self, oneof_group: _WhichOneofArgType__fetched_ms) -> _WhichOneofReturnType__fetched_ms | None: ...
         @_typing.overload
         def WhichOneof(self, oneof_group: _WhichOneofArgType__given_ms) -> _WhichOneofReturnType__given_ms | None: ...
-        @_typing.overload
-        def WhichOneof(self, oneof_group: _WhichOneofArgType__owed_ms) -> _WhichOneofReturnType__owed_ms | None: ...
-        @_typing.overload
-        def WhichOneof(self, oneof_group: _WhichOneofArgType__unproven) -> _WhichOneofReturnType__unproven | None: ...
 
     @_typing.final
     class Trial(_message.Message):
@@ -406,6 +369,7 @@ class DeviceRecord(_message.Message):
         FALLBACKS_FIELD_NUMBER: _builtins.int
         PROBLEMS_FIELD_NUMBER: _builtins.int
         WINNERS_FIELD_NUMBER: _builtins.int
+        DIGEST_FIELD_NUMBER: _builtins.int
         inherited: _builtins.str
         """A JSON object with the inherited paths of each group. The name "" has the fallbacks that apply."""
         unset: _builtins.str
@@ -418,6 +382,8 @@ class DeviceRecord(_message.Message):
         """A JSON object that says for each group why the device differs from its rule."""
         winners: _builtins.str
         """A JSON object with the group that gave each path in 0.7.0, although an older one has the same priority."""
+        digest: _builtins.int
+        """A digest of the rules that `desired` was composed from. 0: the device was in no group."""
         def __init__(
             self,
             *,
@@ -426,10 +392,11 @@ class DeviceRecord(_message.Message):
             fallbacks: _builtins.str = ...,
             problems: _builtins.str = ...,
             winners: _builtins.str = ...,
+            digest: _builtins.int = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["fallbacks", b"fallbacks", "inherited", b"inherited", "problems", b"problems", "unset", b"unset", "winners", b"winners"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "fallbacks", b"fallbacks", "inherited", b"inherited", "problems", b"problems", "unset", b"unset", "winners", b"winners"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -32,7 +32,7 @@ def may_be_will(document: Document, report: Json) -> bool:
     """
     awaited_paths, is_listening, unfetched = [], False, marks.unfetched(document.record)
     for mark in document.record.marks[:]:
-        if mark.trial.away or mark.HasField("owed_ms"):
+        if mark.trial.away:
             is_listening = True
             awaited_paths += marks.sent_paths(mark)
         elif mark.withdrawn:

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from holdfast._shared.documents import checks, patches, rows, schema
 from holdfast._shared.documents.document import SECTIONS
-from holdfast._shared.documents.edits import IMPORTED_VERSION_MAX
+from holdfast._shared.documents.imported import IMPORTED_VERSION_MAX
 from holdfast._shared.row_errors import RowError
 from holdfast.errors import HoldfastError
 from holdfast.v1 import devices_pb2 as pb

@@ -73,9 +73,8 @@ class Confirmations:
     def unconfirmed(self, mark: Mark) -> list[Path]:
         """Returns the fields that this rollout or its undo has sent and the device has not confirmed."""
         sent = {each.path: each.value for each in marks.restored_of(mark)}
-        unsent = marks.unsent_paths(mark)
         for field in marks.fields_of(mark) if mark.HasField("fetched_ms") else ():
-            if field.holder == Holder.ROLLOUT and field.path not in unsent:
+            if field.holder == Holder.ROLLOUT:
                 # `desired` also lacks a value that the device has acknowledged by clearing it.
                 actual = patches.at(self._reported, field.path)
                 sent[field.path] = None if patches.agrees(field.predecessor, actual) else actual

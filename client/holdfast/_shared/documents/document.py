@@ -13,7 +13,8 @@ from typing import Any, Final
 
 from holdfast._shared.device_prefixes import DEFLATED, PLAIN
 from holdfast._shared.device_values import DEFLATE_BYTES
-from holdfast._shared.documents import confirmation, intents, layers, marks, patches
+from holdfast._shared.documents import confirmation, intents, marks, patches, sources
+from holdfast._shared.documents.groups import NO_GROUPS
 from holdfast._shared.documents.home import Home, sealing_home
 from holdfast._shared.documents.preface import preface_of
 from holdfast._shared.documents.section import TRAIL_MIN, Section
@@ -77,9 +78,12 @@ class Document(StoredDocument):
         must_be_stored: Whether it has changed in a way that raises neither a revision nor the version.
         has_leapt: Whether its version was derived from its age. If so, each read gives a higher version until
             the document is written.
+        groups: The groups of its namespace. Whoever composes its settings or shows their sources sets them.
+        has_recomposed: Whether it has gained or lost a default, which a full namespace can do without.
     """
 
-    must_be_stored = has_leapt = _is_copy = _has_changed = _is_hidden = False
+    groups = NO_GROUPS
+    must_be_stored = has_recomposed = has_leapt = _is_copy = _has_changed = _is_hidden = False
 
     def __init__(
         self, device: str, value: bytes, key_revision: int, now_ms: int, home: Home | None = None
@@ -261,16 +265,19 @@ class Document(StoredDocument):
         """Returns the highest revision of these sections at the time they were read."""
         return self._revisions[names[0]] if len(names) == 1 else max(map(self._revisions.__getitem__, names))
 
-    def withhold_unfetched(self) -> None:
-        """Hides the rollout values that the device has not fetched, so that the rest can be sent to it.
+    @property
+    def is_in_mirror(self) -> bool:
+        return self._home is not None and self._home.is_mirror
 
-        A rollout's value may go out only once its deadline is stored. The document must not be written
-        afterwards. Its points match no other state, so the device later gets a full sync.
+    def show_instead(self, desired: patches.Json) -> None:
+        """Gives it settings that are not stored, so that they can be sent to the device.
+
+        The document must not be written afterwards. Its points match no other state, so the device later gets
+        a full sync.
         """
-        if self.is_unfetched():
-            self.section("desired").patch(marks.fetched_values(self.record), self.now_ms, replace=True)
-            self._completed(self._stored["desired"])
-            self._is_withheld = True
+        self.section("desired").patch(desired, self.now_ms, replace=True)
+        self._completed(self._stored["desired"])
+        self._is_withheld = True
 
     def delta(self) -> patches.Json:
         try:
@@ -284,9 +291,9 @@ class Document(StoredDocument):
         except (ValueError, TypeError, RecursionError):
             raise self.foreign() from None
 
-    def defaults(self) -> list[pb.DeviceDefault]:
+    def _copy_sources(self, to: pb.DeviceDocument) -> None:
         try:
-            return layers.defaults(self, self.values("desired"))
+            sources.copy_sources(self, to)
         except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
             raise self.foreign() from None
 
@@ -371,13 +378,11 @@ class Document(StoredDocument):
         self.copy_values(to)
         for name in SECTIONS if with_fields else ():
             getattr(to, name).MergeFromString(self.section(name).encoded_fields())
-        if not record.marks:
-            return
-        to.delta, to.unfetched = patches.dumps(self.delta()), self.is_unfetched()
-        to.unconfirmed.extend(map(patches.pointer, self.unconfirmed()))
-        if with_fields:
-            to.rollouts.update({patches.pointer(path): mark.name for path, mark in self.holders().items()})
-            to.defaults.extend(self.defaults())
+        if record.marks:
+            to.delta, to.unfetched = patches.dumps(self.delta()), self.is_unfetched()
+            to.unconfirmed.extend(map(patches.pointer, self.unconfirmed()))
+        if with_fields and (record.marks or self.groups.live or record.HasField("inheritance")):
+            self._copy_sources(to)
 
     # ---- points ----
 

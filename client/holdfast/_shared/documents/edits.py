@@ -1,20 +1,18 @@
-"""Applies updates and imports to a document. Bad input raises INVALID."""
+"""Applies the patches of an update to a document. Bad input raises INVALID."""
 
 from __future__ import annotations
 
 import copy
 from collections.abc import Collection, Iterator, Sequence
-from typing import Any, Final
+from typing import Any
 
-from holdfast._shared.documents import confirmation, intents, layers, marks, patches, rows
-from holdfast._shared.documents.document import SECTIONS, Document
+from holdfast._shared.documents import composing, confirmation, intents, layers, marks, patches
+from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.patches import Json, Path
+from holdfast._shared.documents.path_set import PathSet
+from holdfast._shared.documents.settings import Settings
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.v1 import devices_pb2 as pb
-
-IMPORTED_VERSION_MAX: Final = 2**31 - 1
-TIMES_MAX: Final = 10 * patches.FIELDS_MAX
-"""The most timestamps in an imported section. Inner objects and deleted fields may have one too."""
 
 
 class Edit:
@@ -51,71 +49,116 @@ class Edit:
         paths = [*self._replaced, *(("desired", *path) for path in self._reset)]
         yield from intents.erased(self._given, self._replace, [patches.pointer(path)[1:] for path in paths])
 
-    def apply(self, document: Document, changes: pb.DeviceChanges) -> bool:
+    def apply(self, document: Document, settings: Settings, changes: pb.DeviceChanges) -> bool:
         """Applies the patches, describes the effect in `changes`, and returns whether there was any."""
         changes.SetInParent()
-        has_changed = False
         untried = confirmation.untried(document.record) if document.record.marks else []
-        for name in reversed(self._given):  # a report comes first, as it shows whether the device has drifted
-            section = document.section(name)
-            patch, before, again = self._given[name], section.values, {}
-            for path in self._replaced:
-                if path[0] == name:
-                    patch = patches.replacing({name: before}, {name: patch}, path)[name]
-            if name == "desired" and (again := self._sent_again(before, document)):
-                resent: Json = {}
-                for path, value in again.items():
-                    patches.put(resent, path, value)
-                changes.resent, has_changed = patches.encoded(resent), True
-            replace = self._replace
-            if name == "desired" and (settings := self._decide(document, before, patch, untried)) is not None:
-                patch, replace = settings, True
-            document.patch(name, patch, replace=replace, again=again, section=section)
-            if name == "desired" and not self._from_device and (self._replace or (name,) in self._replaced):
-                document.make_known()
-            if changed := patches.difference(before, section.values):
-                setattr(changes, name, patches.encoded(changed))
-                has_changed = True
-        if changes.labels and "desired" not in self._given:
-            changes.desired = _uncover_for_labels(document)
-        return has_changed
+        # The labels decide about the defaults, and a report shows whether the device has drifted.
+        for name in ("labels", "reported"):
+            if name in self._given:
+                section = document.section(name)
+                before = section.values
+                document.patch(name, self._patch(name, before), replace=self._replace, section=section)
+                if changed := patches.difference(before, section.values):
+                    setattr(changes, name, patches.encoded(changed))
+        if "desired" in self._given:
+            self._change_settings(document, settings, changes, untried)
+        elif (changes.labels or settings.has_room) and (changed := settings.refresh()):
+            changes.desired = patches.encoded(changed)
+        return bool(changes.labels or changes.reported or changes.desired or changes.resent)
 
-    def _decide(self, document: Document, before: Json, patch: Json, untried: list[Path]) -> Json | None:
-        """Records who holds the fields now. Returns all settings, unless they just follow from the patch."""
+    def _patch(self, name: str, before: Json) -> Json:
+        """Returns the patch of a section, with the deletions that `replace_paths` stands for."""
+        patch = self._given[name]
+        for path in self._replaced:
+            if path[0] == name:
+                patch = patches.replacing({name: before}, {name: patch}, path)[name]
+        return patch
+
+    def _change_settings(
+        self, document: Document, settings: Settings, changes: pb.DeviceChanges, untried: list[Path]
+    ) -> None:
+        section = document.section("desired")
+        before = settings.before = section.values
+        if again := self._sent_again(before, document):
+            resent: Json = {}
+            for path, value in again.items():
+                patches.put(resent, path, value)
+            changes.resent = patches.encoded(resent)
+        patch = self._patch("desired", before)
+        if (own := self._decide(document, settings, patch, untried)) is None:
+            document.patch("desired", patch, replace=self._replace, again=again, section=section)
+        else:
+            settings.store(settings.compose(own), again=again, section=section)
+        if not self._from_device and (self._replace or ("desired",) in self._replaced):
+            document.make_known()
+        if changed := patches.difference(before, section.values):
+            changes.desired = patches.encoded(changed)
+
+    def _decide(
+        self, document: Document, settings: Settings, patch: Json, untried: list[Path]
+    ) -> Json | None:
+        """Records who holds the fields now. Returns the own values, unless the patch alone decides."""
         if self._is_row:
             row = patches.merged({}, patch)
             is_live = row or self._row.live or patches.merged({}, self._given.get("labels", {}))
-            return settings_with_row(document, before, row, is_live=bool(is_live))
+            return own_with_row(document, settings, row, is_live=bool(is_live))
         if self._reset:
-            return self._settings_after_reset(document, before)
+            return self._own_after_reset(document, settings)
         if document.record.row_deleted and patch and not self._from_device:
             document.set_row_deleted(False)
-        if not document.record.marks:
+        if settings.are_all_own and not document.record.marks:
             return None
-        stack, paths = layers.Stack(document, before), self._set_by_hand(before)
-        if self._from_device:  # some firmware acknowledges a value by deleting it
-            stack.cleared_by_device(paths)
-            given = patches.fields(self._given["desired"]).items()
-            paths = [
-                at for at, it in given if it is not None and not patches.agrees(patches.at(before, at), it)
-            ]
-        stack.set_by_hand(paths, untried, from_device=self._from_device)
-        stack.save()
-        return None if self._replace else layers.uncover(document, patches.merged(before, patch))
+        return self._own_after_patch(document, settings, patch, untried)
 
-    def _settings_after_reset(self, document: Document, before: Json) -> Json:
+    def _own_after_patch(
+        self, document: Document, settings: Settings, patch: Json, untried: list[Path]
+    ) -> Json:
+        own, written = settings.own, self._set_by_hand(settings.before)
+        decided = self._changed_by_device(settings.before) if self._from_device else written
+        awaited = [path for mark in document.record.marks[:] for path in marks.awaited_paths(mark)]
+        if document.record.marks:
+            stack = layers.Stack(document, own)
+            if self._from_device:
+                stack.cleared_by_device(written)
+            stack.set_by_hand(decided, untried, from_device=self._from_device)
+            stack.save()
+        # To repeat or to clear a default is how some firmware acknowledges it. That leaves it inherited.
+        is_decided = PathSet([*decided, *awaited]).overlaps
+        acknowledged = {path for path in settings.notes.inherited if not is_decided(path)}
+        deleted = [path for path, value in patches.fields(patch).items() if value is None]
+        settings.unset(deleted, but=acknowledged)
+        if self._replace or ("desired",) in self._replaced:
+            settings.unset_all(but=acknowledged)
+        settings.decide([*decided, *deleted])
+        own = patches.merged({} if self._replace else own, patch)
+        return composing.without(own, acknowledged & patches.fields(patch).keys())
+
+    def _own_after_reset(self, document: Document, settings: Settings) -> Json:
+        before, own = settings.before, settings.own
         for path in self._reset:
             if path[0] == "desired" and "desired" not in before:
                 advice = "a path names a field within desired, such as net/mtu"
                 raise invalid("reset_paths", f"there is no setting {patches.where(path)}: {advice}")
-            if (field := layers.field_over(before, path)).depth < len(path) and type(
-                field.predecessor
-            ) is list:
+            field = layers.field_over(before, path)
+            if field.depth < len(path) and type(field.predecessor) is list:
                 raise invalid(
                     "reset_paths", f"{patches.where(path)} is inside an array: name the whole array"
                 )
-        stack = layers.Stack(document, before)
+            field = layers.field_over(own, path)
+            if field.depth < len(path) and field.predecessor is not None:
+                whole = patches.where(path[: field.depth])
+                raise invalid(
+                    "reset_paths", f"the device's own {whole} is not an object: reset all of {whole}"
+                )
+        settings.reset(self._reset)
+        stack = layers.Stack(document, own)
         return _saved(stack, stack.reset(self._reset))
+
+    def _changed_by_device(self, before: Json) -> list[Path]:
+        """Returns the desired paths to which the device gives another value."""
+        given = patches.fields(self._given["desired"]).items()
+        return [at for at, it in given if it is not None and not patches.agrees(patches.at(before, at), it)]
 
     def _set_by_hand(self, before: Json) -> list[Path]:
         """Returns the desired paths that this update sets explicitly, which takes them over from rollouts.
@@ -169,28 +212,19 @@ def _reset_paths(texts: Sequence[str]) -> list[Path]:
     return paths
 
 
-def _uncover_for_labels(document: Document) -> str:
-    """Serves a device that is back in a group before the group has let it go. Returns the change, if any."""
-    before = document.values("desired") if document.record.marks else {}
-    if (settings := layers.uncover(document, before)) is None:
-        return ""
-    document.patch("desired", settings, replace=True)
-    return patches.encoded(patches.difference(before, settings))
-
-
-def _saved(stack: layers.Stack, settings: Json) -> Json:
+def _saved(stack: layers.Stack, own: Json) -> Json:
     stack.save()
-    return settings
+    return own
 
 
-def settings_with_row(document: Document, before: Json, row: Json, *, is_live: bool) -> Json:
-    """Makes a row without nulls the device's own values, and returns the settings to store."""
-    is_deleted = not (row or is_live)
-    document.set_row_deleted(None if row else is_deleted)
+def own_with_row(document: Document, settings: Settings, row: Json, *, is_live: bool) -> Json:
+    """Makes a row without nulls the device's own values, and returns those."""
+    document.set_row_deleted(None if row else not is_live)
+    settings.take_row()
     if not document.record.marks:
         return row
-    stack = layers.Stack(document, before)
-    return _saved(stack, stack.replace_own(row, is_deleted=is_deleted))
+    stack = layers.Stack(document, settings.own)
+    return _saved(stack, stack.replace_own(row))
 
 
 def _may_restate(before: Json, patch: Json) -> bool:
@@ -212,88 +246,3 @@ def _has_drifted(reported: Any, path: Path, wanted: object) -> bool:
         if (reported := reported.get(name)) is None:
             return False
     return not patches.agrees(wanted, reported)
-
-
-class Imported:
-    """A document that is being imported.
-
-    Attributes:
-        values: The values of each section that the import includes.
-    """
-
-    def __init__(self, given: pb.DeviceDocument, *, is_partial: bool) -> None:
-        if given.version > IMPORTED_VERSION_MAX:
-            raise invalid("version", f"may be {IMPORTED_VERSION_MAX}, is {given.version}")
-        self._given, self._is_partial = given, is_partial
-        self.values: dict[str, Json] = {}
-        self._times_ms: dict[str, dict[Path, int]] = {}
-        for name in SECTIONS:
-            section = getattr(given, name)
-            if text := section.json:
-                values = patches.patch_of(text, name)
-                self.values[name] = patches.merged({}, values) if "null" in text else values
-            if fields := section.fields:
-                self._times_ms[name] = _times_of(name, fields)
-        self._is_row = given.HasField("row_version") and "desired" in self.values
-        self._is_live = given.HasField("row_deleted") and not given.row_deleted
-
-    def is_superseded(self, document: Document) -> bool:
-        return self._is_row and rows.is_superseded(document.record.row_version, self._given.row_version)
-
-    def has_values_of(self, document: Document) -> bool:
-        """Returns whether the document has these sections, and this version of its row or a newer one."""
-        record, version = document.record, self._given.row_version
-        if self._is_row and not (record.HasField("row_version") and version <= record.row_version):
-            return False
-        return not any(patches.difference(document.values(name), it) for name, it in self.values.items())
-
-    def completes(self, document: Document) -> bool:
-        """Returns whether the import supplies all the settings of a partial document.
-
-        An empty section does not prove that, because exports also use {} for unknown settings.
-        """
-        is_whole = "desired" in self.values and not self._is_partial
-        return is_whole and document.record.is_partial and not document.is_unknown("desired")
-
-    def apply(self, document: Document) -> bool:
-        """Replaces the document's sections with the imported ones, and returns whether a value has changed.
-
-        A field time in the future counts as now.
-        """
-        has_changed = False
-        for name in sorted(self.values, key=lambda name: name != "labels"):  # those decide about defaults
-            values = self._settings(document) if name == "desired" else self.values[name]
-            if times_ms := self._times_ms.get(name):
-                times_ms = {path: min(time_ms, document.now_ms) for path, time_ms in times_ms.items()}
-            has_changed |= document.patch(name, values, replace=True, times_ms=times_ms)
-        if "labels" in self.values and "desired" not in self.values:
-            _uncover_for_labels(document)
-        if self.completes(document):
-            document.make_known()
-        if self._is_row:
-            document.set_row_version(self._given.row_version, is_in_table=False)
-            document.make_known()  # even {} is intended
-        document.count_from(self._given.version)
-        return has_changed
-
-    def _settings(self, document: Document) -> Json:
-        given, record = self.values["desired"], document.record
-        before = document.values("desired") if record.marks else {}
-        if self._is_row:
-            return settings_with_row(document, before, given, is_live=self._is_live)
-        if record.row_deleted:
-            document.set_row_deleted(False)
-        if record.marks:
-            stack = layers.Stack(document, before)
-            stack.set_by_hand([marks.EVERYTHING], confirmation.untried(record))
-            stack.save()
-        return given
-
-
-def _times_of(section: str, fields: Sequence[pb.DeviceField]) -> dict[Path, int]:
-    if len(fields) > TIMES_MAX:
-        raise invalid(section, f"has {len(fields)} times, at most {TIMES_MAX} are allowed")
-    for field in fields:
-        if field.path[:1] not in ("", "/"):
-            raise invalid(section, f"a time needs a path such as /net/mtu, not {field.path[:40]!r}")
-    return {patches.path_of(field.path): field.time_ms for field in fields if field.time_ms}

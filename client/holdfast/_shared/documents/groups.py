@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum
 from functools import cached_property
+from hashlib import blake2s
 from typing import Any, Final, NamedTuple, Protocol
 
 from holdfast._shared.documents import patches
@@ -118,11 +119,22 @@ class GroupRule:
     def is_deleted(self) -> bool:
         return not (self.defaults or self.candidates)
 
+    @property
+    def is_untried(self) -> bool:
+        """Whether the group is new, and only has candidates so far."""
+        return bool(self.candidates) and self.values == "{}" and self.candidates == self.changes
+
     @cached_property
     def size(self) -> int:
         texts = [self.name, self.prefix, self.labels, self.values]
         texts += [each.rollout + each.patch for each in self.changes]
         return len("".join(texts).encode()) + _FIELD_BYTES * (1 + len(self.changes))
+
+    @cached_property
+    def digest(self) -> int:
+        """A hash of all that decides the settings of its members."""
+        data = replace(self, revision=0).message().SerializeToString()
+        return int.from_bytes(blake2s(data, digest_size=8).digest())
 
     @cached_property
     def _fields(self) -> dict[int, dict[Path, Any]]:

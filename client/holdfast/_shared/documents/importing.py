@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from holdfast._shared.documents import intents, ownership, schema
+from holdfast._shared.documents import gate, intents, ownership, schema
 from holdfast._shared.documents.document import Document
-from holdfast._shared.documents.edits import Imported
+from holdfast._shared.documents.imported import Imported
 from holdfast._shared.documents.patching import earlier_attempt, version_after
+from holdfast._shared.documents.settings import Settings
 from holdfast._shared.documents.writing import Attempt, Draft, Effect, Write
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.devices_pb2 import DevicesImportResponse as Response
@@ -32,8 +33,11 @@ class Import(Write):
             return Effect.NONE
         inputs = attempt.inputs
         ownership.check_write(inputs.store.namespace, inputs.rules.table, self._imported.values)
+        if self._imported.has_notes and not inputs.groups.is_adopted:  # they would become own values
+            raise gate.not_finalized(inputs.store.namespace)
         rules = attempt.inputs.schema() if (desired := self._imported.values.get("desired", {})) else ""
-        result = self._change(document, attempt)
+        settings = Settings(document, attempt.conditions)
+        result = self._change(document, settings, attempt)
         if rules and not self._imported.is_superseded(document):
             # A row need not have the fields that its groups give.
             schema.check(rules, desired if result == Response.RESULT_KEPT else document.values("desired"))
@@ -49,10 +53,10 @@ class Import(Write):
             Effect.STORE if (is_recorded or document.must_be_stored) and not request.dry_run else Effect.NONE
         )
 
-    def _change(self, document: Document, attempt: Attempt) -> Response.Result.ValueType:
+    def _change(self, document: Document, settings: Settings, attempt: Attempt) -> Response.Result.ValueType:
         request, imported, is_new = self.request, self._imported, not document.key_revision
         if not is_new:
-            is_same = imported.has_values_of(document)
+            is_same = imported.has_values_of(document, settings)
             may_change = request.overwrite and not imported.is_superseded(document)
             if not may_change or (is_same and request.document.version <= document.version):
                 if is_same and imported.completes(document):
@@ -62,7 +66,8 @@ class Import(Write):
         elif (last := self.deleted_version(attempt)) != request.document.version:
             document.count_from(last + 1)  # with the same version, the deleted document comes back
         version = document.version
-        if not (imported.apply(document) or document.must_be_stored or version != document.version or is_new):
+        has_changed = imported.apply(document, settings)
+        if not (has_changed or document.must_be_stored or version != document.version or is_new):
             return Response.RESULT_UNCHANGED  # it differs from the row only by its defaults
         document.record_intents(intents.erased(imported.values, True), is_initial=not request.overwrite)
         return Response.RESULT_CREATED if is_new else Response.RESULT_REPLACED

@@ -43,6 +43,7 @@ async def _add(
 ) -> int:
     """Adds a document as a message, and returns its size."""
     document = Document(item.key.decode(), item.value, item.revision, store.now_ms, store.home)
+    document.groups = store.groups
     response.documents.append(message := await shown(store, document, with_fields=request.with_fields))
     return message.ByteSize()
 

@@ -15,11 +15,11 @@ from __future__ import annotations
 
 import enum
 import json
-import zlib
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from typing import Any, Final, NamedTuple, Protocol
 
 from holdfast._shared.documents import patches
+from holdfast._shared.documents.groups import Groups
 from holdfast._shared.documents.patches import Json, Path
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
@@ -32,7 +32,9 @@ EVERYTHING: Final[Path] = ()
 class Marked(Protocol):
     """The interface that the functions for rollout marks need from a `Document`."""
 
+    device: str
     record: DeviceRecord
+    groups: Groups
     now_ms: int
     must_be_stored: bool
 
@@ -40,11 +42,11 @@ class Marked(Protocol):
 class Holder(enum.IntEnum):
     """Who last decided the value of a field. The numbers are stored.
 
-    DEVICE means that the device answered the rollout's value with one of its own. OWN means that a row or a
-    reset has left the field to the device's own values. Unlike after HAND, a default applies if it has none.
+    DEVICE means that the device answered the rollout's value with one of its own. OWN means that a row, a
+    reset or its groups have decided the field.
 
-    The other two are notes beside a decision. UNCONFIRMED is a doubt: the device may be running a value other
-    than the one it last reported. UNSENT is a default that was uncovered, and whose trial has not begun.
+    UNCONFIRMED is a note beside a decision, a doubt: the device may be running a value other than the one it
+    last reported.
     """
 
     ROLLOUT = 0
@@ -53,7 +55,6 @@ class Holder(enum.IntEnum):
     UNCONFIRMED = 3
     DEVICE = 4
     OWN = 5
-    UNSENT = 6
 
 
 class Field(NamedTuple):
@@ -114,41 +115,18 @@ def fallbacks_of(mark: Mark) -> dict[Path, Any]:
     return {tuple(path): value for path, value in patches.loads(mark.fallbacks or "[]")}
 
 
-def covered_of(mark: Mark) -> dict[Path, Any]:
-    return {tuple(path): value for path, value in patches.loads(mark.covered)} if mark.covered else {}
-
-
-def add_unproven(mark: Mark, values: dict[Path, Any]) -> None:
-    """Records that the device has lost defaults, of which it has fetched these without confirming them."""
-    _store_unproven(mark, _unproven_of(mark) | values)
-
-
-def _unproven_of(mark: Mark) -> dict[Path, Any]:
-    return {tuple(path): value for path, value in patches.loads(mark.unproven or "[]")}
-
-
-def _store_unproven(mark: Mark, values: dict[Path, Any]) -> None:
-    mark.unproven = patches.dumps([*values.items()]) if values else ""
-
-
 def restored_of(mark: Mark) -> list[Restored]:
     return [Restored(tuple(path), *rest) for path, *rest in patches.loads(mark.restored or "[]")]
 
 
-def has_fallback(document: Marked, path: Path, value: Any) -> bool:
-    """Returns whether a desired value was copied from the device's report when a rollout was undone."""
-    restored = (each for mark in document.record.marks[:] for each in restored_of(mark))
-    return any(
-        it.is_fallback and it.path == path and patches.is_identical(it.value, value) for it in restored
-    )
+def restored_fallbacks(record: DeviceRecord) -> dict[Path, Any]:
+    """Returns the values that undos have copied from the device's report, and that nobody has set since."""
+    restored = (each for mark in record.marks[:] if mark.restored for each in restored_of(mark))
+    return {each.path: each.value for each in restored if each.is_fallback}
 
 
 def paths_of(mark: Mark, holder: Holder = Holder.ROLLOUT) -> list[Path]:
     return [each.path for each in fields_of(mark) if each.holder == holder]
-
-
-def unsent_paths(mark: Mark) -> list[Path]:
-    return paths_of(mark, Holder.UNSENT) if _may_have(mark, Holder.UNSENT) else []
 
 
 def _may_have(mark: Mark, holder: Holder) -> bool:
@@ -159,15 +137,6 @@ def _may_have(mark: Mark, holder: Holder) -> bool:
 def holders(record: DeviceRecord) -> dict[Path, Mark]:
     """Maps each field that a rollout controls to the mark of the latest such rollout."""
     return {path: mark for mark in record.marks[:] for path in paths_of(mark)}
-
-
-def checksums_of(labels: Mapping[str, str]) -> set[int]:
-    return {zlib.crc32(f"{name}\0{value}".encode()) for name, value in labels.items()}
-
-
-def has_labels(document: Marked, mark: Mark) -> bool:
-    """Returns False if the device has left the mark's group, although the group may not have noticed."""
-    return checksums_of(patches.loads(document.record.labels.json or "{}")).issuperset(mark.labels)
 
 
 def find(document: Marked, rollout_id: int) -> Mark | None:
@@ -235,32 +204,24 @@ def is_new(mark: Mark) -> bool:
     return not (mark.withdrawn or mark.unchanged or mark.HasField("fetched_ms"))
 
 
-def awaited_paths(record: DeviceRecord, mark: Mark) -> list[Path]:
-    """Returns the fields that a rollout holds, and that the device has yet to fetch.
-
-    A default that was uncovered later is among them only while the device reports something else.
-    """
-    if not (unsent := unsent_paths(mark)):
-        return paths_of(mark) if is_new(mark) else []
-    desired, reported = values_of(record.desired), trusted_report(record)
-    differing = [at for at in unsent if not patches.agrees(patches.at(desired, at), patches.at(reported, at))]
-    return [path for path in paths_of(mark) if (path in differing if path in unsent else is_new(mark))]
+def awaited_paths(mark: Mark) -> list[Path]:
+    """Returns the fields that a rollout holds, and that the device has yet to fetch."""
+    return paths_of(mark) if is_new(mark) else []
 
 
 def unfetched(record: DeviceRecord) -> list[Mark]:
     """Returns the marks of the rollouts that are waiting for the device to fetch its settings."""
-    return [each for each in record.marks[:] if awaited_paths(record, each)]
+    return [each for each in record.marks[:] if awaited_paths(each)]
 
 
-def fetched_values(record: DeviceRecord) -> Json:
-    """Returns `desired` without the values of rollouts that the device has not fetched yet."""
-    desired = values_of(record.desired)
-    for mark in reversed(record.marks[:]):
-        awaited = awaited_paths(record, mark)
-        for field in fields_of(mark):
-            if field.holder == Holder.ROLLOUT and field.path in awaited:
-                restore(desired, field)
-    return desired
+def fetched_values(record: DeviceRecord, own: Json) -> Json:
+    """Returns own values without those of the ordinary rollouts that the device has not fetched yet."""
+    own = patches.merged({}, own)
+    for mark in reversed(unfetched(record)):
+        for field in () if mark.group else fields_of(mark):
+            if field.holder == Holder.ROLLOUT:
+                restore(own, field)
+    return own
 
 
 def sent_ms(mark: Mark) -> int:
@@ -269,10 +230,7 @@ def sent_ms(mark: Mark) -> int:
 
 
 def sent_paths(mark: Mark) -> list[Path]:
-    if mark.withdrawn:
-        return [each.path for each in restored_of(mark)]
-    unsent = unsent_paths(mark)
-    return [path for path in paths_of(mark) if path not in unsent]
+    return [each.path for each in restored_of(mark)] if mark.withdrawn else paths_of(mark)
 
 
 def may_have_missed(mark: Mark) -> bool:
@@ -304,24 +262,10 @@ def record_fetch(document: Marked, *, unasked_by: int | None = None) -> bool:
     age_ms = document.now_ms - record.created_ms
     has_received = unasked_by is None and _record_receipt(record, age_ms)
     for mark in waiting:
-        awaited = awaited_paths(record, mark)
-        store_fields(
-            mark, [it for it in fields_of(mark) if it.holder != Holder.UNSENT or it.path not in awaited]
-        )
-        if mark.answered or not mark.HasField("fetched_ms"):  # a silent device gets no new deadline
-            _begin_trial(mark, age_ms, unasked_by)
+        mark.fetched_ms, mark.answered = age_ms, False
+        if unasked_by is not None and mark.HasField("trial"):
+            mark.trial.unasked, mark.trial.run = True, unasked_by
     return bool(waiting) or has_received
-
-
-def _begin_trial(mark: Mark, age_ms: int, unasked_by: int | None) -> None:
-    """Starts the deadline. The signs of an earlier trial stay, unless the device has recovered from them."""
-    mark.fetched_ms, mark.answered, mark.unchanged, trial = age_ms, False, False, mark.trial
-    if not mark.HasField("trial"):
-        return
-    if not trial.away and age_ms >= trial.calm_ms + trial.soak_ms:
-        trial.CopyFrom(DeviceRecord.Trial(soak_ms=trial.soak_ms))
-    if unasked_by is not None:
-        trial.unasked, trial.run = True, unasked_by
 
 
 def _record_receipt(record: DeviceRecord, age_ms: int) -> bool:
@@ -347,7 +291,6 @@ def record_contact(document: Marked, *, is_sync: bool, reported: str = "", is_cu
     for mark in record.marks[:]:
         if _may_have(mark, Holder.UNCONFIRMED):
             must_write |= _confirm(mark, None if is_current else json.loads(reported or "{}"), age_ms)
-        must_write |= _settle(record, mark, age_ms)
     for mark in () if is_sync else unfetched(record):
         if _is_reported(record, mark):  # so it has fetched the values in a way that no node has seen
             mark.fetched_ms = age_ms
@@ -357,31 +300,6 @@ def record_contact(document: Marked, *, is_sync: bool, reported: str = "", is_cu
         if mark.HasField("fetched_ms") and (not mark.answered or is_listening):
             mark.answered = must_write = True
     return (is_sync and record_fetch(document)) or must_write
-
-
-def _is_in_doubt(mark: Mark) -> bool:
-    """Returns whether a device must report a field that it has lost, rather than just make contact.
-
-    Any contact will do if the value was pushed, because it may never have arrived.
-    """
-    return bool(paths_of(mark, Holder.UNCONFIRMED)) and not mark.trial.received_ms
-
-
-def heard_again_ms(mark: Mark) -> int:
-    """Returns after when a device that has left a group must be heard again, or 0 if it need not be."""
-    return max(mark.restored_ms, mark.trial.calm_ms) + mark.trial.soak_ms + 1 if mark.listen_ms else 0
-
-
-def _settle(record: DeviceRecord, mark: Mark, age_ms: int) -> bool:
-    """Records a contact's evidence about defaults that the device has lost. Returns whether there was any."""
-    has_answered = mark.HasField("owed_ms") and not _is_in_doubt(mark) and age_ms >= heard_again_ms(mark)
-    if has_answered:
-        mark.ClearField("owed_ms")
-    if not (text := mark.unproven):
-        return has_answered
-    reported, unproven = values_of(record.reported), _unproven_of(mark).items()
-    _store_unproven(mark, {at: it for at, it in unproven if not patches.agrees(it, patches.at(reported, at))})
-    return has_answered or mark.unproven != text
 
 
 def _is_reported(record: DeviceRecord, mark: Mark) -> bool:

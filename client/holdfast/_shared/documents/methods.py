@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from holdfast._shared.documents import listing, schema, views
+from holdfast._shared.documents import listing, patches, schema, views
 from holdfast._shared.documents.deleting import Delete
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.importing import Import
 from holdfast._shared.documents.notes import Note
+from holdfast._shared.documents.settings import Conditions, Settings
 from holdfast._shared.documents.store import SCHEMA_KEY, Store, read_document, stored_schema
 from holdfast._shared.documents.syncing import Fetch, Sync, changes_since, record_read
 from holdfast._shared.documents.update import Update
@@ -41,16 +42,29 @@ async def write(store: Store, request: Any) -> Any:
 
 
 async def _read_for_response(store: Store, request: pb.DevicesGetRequest) -> Document:
-    """Reads a document, after its writer has stored any rollout fetch or a copied document's new version."""
-    unwritten = None  # if the revision stays, the cluster is full
+    """Reads a document, after its writer has stored a fetch, its defaults, or a copy's new version."""
     document = await read_document(store, request.device)
-    while not store.age_ms and document.key_revision != unwritten and record_read(document, request):
+    while not store.age_ms and _needs_writer(document, request):
         options: Any = {"fetch": request.fetch, "unasked": request.unasked, "view": views.DESIRED}
-        await store.write(pb.DevicesGetRequest(device=request.device, **options))
-        unwritten, document = document.key_revision, await read_document(store, request.device)
-    if request.fetch:
-        document.withhold_unfetched()
+        sent = (await store.write(pb.DevicesGetRequest(device=request.device, **options))).document.desired
+        if sent.point == document.point("desired") and not document.has_leapt:
+            return document
+        revision, document = document.key_revision, await read_document(store, request.device)
+        if sent.point == document.point("desired") and not document.has_leapt:
+            return document
+        if document.key_revision == revision:  # the cluster is full
+            if request.fetch and sent.point != document.point("desired"):
+                document.show_instead(patches.loads(sent.json))
+            return document
+    if request.fetch and document.is_unfetched():
+        document.show_instead(Settings(document, Conditions()).unstored() or {})
     return document
+
+
+def _needs_writer(document: Document, request: pb.DevicesGetRequest) -> bool:
+    """Only its shard is sure to know the latest groups, which a fetch must obey."""
+    has_groups = document.groups.live or document.record.HasField("inheritance")
+    return record_read(document, request) or bool(request.fetch and document.key_revision and has_groups)
 
 
 async def missed(

@@ -5,7 +5,6 @@ from __future__ import annotations
 from abc import abstractmethod
 
 from holdfast._shared.documents.document import SECTIONS, Document
-from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.writing import Attempt, Effect, Write
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
@@ -27,7 +26,7 @@ class Patching(Write):
     earlier: DeviceRecord.Receipt | None = None
 
     @abstractmethod
-    def change(self, document: Document, inputs: Inputs) -> bool:
+    def change(self, document: Document, attempt: Attempt) -> bool:
         """Applies the patches, and returns whether anything changed."""
 
     @abstractmethod
@@ -51,7 +50,9 @@ class Patching(Write):
         is_later = (
             request.sequence and self.texts.get("reported") and document.record_sequence(request.sequence)
         )
-        has_changed = self.change(document, attempt.inputs)
+        if self.since:  # before the settings change, or their new deletions would be forgotten
+            document.confirm(self.since)
+        has_changed = self.change(document, attempt)
         # A retry must be recorded even if it changes nothing, because the first attempt may still arrive.
         is_recorded = receipt is not None or attempt.in_session
         must_write = has_changed or document.must_be_stored or is_new or (is_recorded and request.waited_ms)
@@ -68,8 +69,6 @@ class Patching(Write):
             receipt.created = is_new
             self.describe(receipt, document)
             document.record.receipts.append(receipt)
-        if self.since:
-            document.confirm(self.since)
         return Effect.STORE if must_write else Effect.OPTIONAL
 
 

@@ -107,12 +107,13 @@ class Selection:
             raise invalid("labels", f"make a selection of {size} bytes, at most {BYTES_MAX} are allowed")
         self._prefix, self.labels = message.prefix, dict(message.labels)
         self._differs, self._silent_ms = message.differs, message.silent_ms
+        self._has_problems = message.default_problems
         self.conditions = [Condition(each) for each in dict.fromkeys(message.where)]
         if run is None and any(each.path[0] == connections.ROOT for each in self.conditions):
             advice = "a device that is off gets the change when it returns. Or name the devices"
             raise invalid("where", f"a rollout cannot select by connection/: {advice}")
         self._readers = [(each, reader_of(each.path, run or 0)) for each in self.conditions]
-        self.is_by_values = not (self._differs or self._silent_ms)
+        self.is_by_values = not (self._differs or self._silent_ms or self._has_problems)
         self.is_open = self.is_by_values and not (self.labels or self.conditions)
 
     def matches(self, document: Document) -> bool:
@@ -139,6 +140,8 @@ class Selection:
         """
         is_heard = self._silent_ms and record.HasField("heard_ms")
         if is_heard and record.created_ms + record.heard_ms > now_ms - self._silent_ms - HEARD_EVERY_MS:
+            return False, []
+        if self._has_problems and not record.inheritance.problems:
             return False, []
         if self.labels and not self.labels.items() <= patches.loads(record.labels.json or "{}").items():
             return False, []

@@ -107,6 +107,7 @@ class Found(NamedTuple):
         if home.is_mirror is not (self.age_ms > 0):  # the shard may know of a promotion before the node
             home = home._replace(is_mirror=self.age_ms > 0)
         document = Document(device, self.value, self.revision, now_ms, home)
+        document.groups = store.groups
         if self.has_tombstone:
             document.make_known()
         elif not self.revision:

@@ -101,6 +101,8 @@ class StoredDocument:
         """
         until = self._unsealed_until
         is_at_home = bool(self.version and self.key_revision) and (not until or revision > until)
+        if self._is_withheld and name == "desired":  # such settings can change without a revision
+            revision = zlib.crc32(self.record.desired.json.encode())
         return (b"%x.%b" % (revision, self._tag_of(name, is_at_home=is_at_home))).decode()
 
     def _tag_of(self, name: str, *, is_at_home: bool) -> bytes:

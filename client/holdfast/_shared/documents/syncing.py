@@ -6,8 +6,10 @@ from typing import Any, Final
 
 from holdfast._shared.documents import crash_signals, intents, marks, patches, views
 from holdfast._shared.documents.document import MIXED, Document
-from holdfast._shared.documents.inputs import Inputs
+from holdfast._shared.documents.home import Home
+from holdfast._shared.documents.patches import Json
 from holdfast._shared.documents.patching import Patching
+from holdfast._shared.documents.settings import Settings
 from holdfast._shared.documents.writing import Attempt, Draft, Effect, Write
 from holdfast.v1 import devices_pb2 as pb
 
@@ -28,6 +30,20 @@ def changes_since(document: Document, section: str, since: str) -> dict[str, Any
     return document.changes(section, since)
 
 
+def unstored_settings(document: Document, attempt: Attempt) -> Json | None:
+    """Returns the settings to send in place of the stored ones, if the request could not refresh those."""
+    return Settings(document, attempt.conditions._replace(has_room=True)).unstored()
+
+
+def _as_sent(draft: Draft, home: Home, unstored: Json | None) -> Document:
+    """Returns the document whose settings the device gets."""
+    has_new_settings = unstored is not None or draft.document.has_recomposed
+    document = draft.written(home) if has_new_settings else draft.document
+    if unstored is not None:
+        document.show_instead(unstored)
+    return document
+
+
 class Sync(Patching):
     """A Devices.Sync request, which stores a report and returns the settings that the device has missed."""
 
@@ -40,17 +56,27 @@ class Sync(Patching):
         self._report = patches.patch_of(text, "reported") if text else None
         self.counts_once = bool(text)
 
-    def change(self, document: Document, _: Inputs) -> bool:
-        if self._report is None:
-            return False
-        has_changed = document.patch("reported", self._report, replace=self.request.replace)
-        document.record_intents(intents.erased({"reported": self._report}, self.request.replace))
+    def apply(self, document: Document, attempt: Attempt) -> Effect:
+        effect = super().apply(document, attempt)
+        is_in_line = attempt.may_write and self.earlier is None
+        self._unstored = None if is_in_line else unstored_settings(document, attempt)
+        self._home = attempt.inputs.store.home
+        return effect
+
+    def change(self, document: Document, attempt: Attempt) -> bool:
+        has_changed = False
+        if self._report is not None:
+            has_changed = document.patch("reported", self._report, replace=self.request.replace)
+            document.record_intents(intents.erased({"reported": self._report}, self.request.replace))
+        if attempt.may_write:
+            Settings(document, attempt.conditions).refresh()
         return has_changed
 
     def hear(self, document: Document) -> bool:
         if not document.record.marks:
             return document.record_contact()
         is_current = self.since.removesuffix(MIXED) == document.point("desired")
+        is_current &= not document.has_recomposed
         return (
             crash_signals.record_return(document.record, document.now_ms)
             | document.record_contact()
@@ -64,8 +90,7 @@ class Sync(Patching):
         return pb.DevicesSyncResponse()
 
     def response(self, draft: Draft) -> pb.DevicesSyncResponse:
-        draft.document.withhold_unfetched()
-        changes = changes_since(draft.document, "desired", self.since)
+        changes = changes_since(_as_sent(draft, self._home, self._unstored), "desired", self.since)
         return pb.DevicesSyncResponse(request_id=self.request.request_id, **changes)
 
 
@@ -88,13 +113,16 @@ class Fetch(Write):
         request = self.request
         needs_run = request.unasked if request.fetch else views.needs_bridge_run(document, request.view)
         self._run = attempt.inputs.bridge_run() if needs_run else 0
-        return (
-            Effect.OPTIONAL
-            if attempt.may_write and record_read(document, request, self._run)
-            else Effect.NONE
-        )
+        self._home, self._unstored = attempt.inputs.store.home, None
+        is_sent = request.fetch and document.key_revision
+        if not attempt.may_write:
+            self._unstored = unstored_settings(document, attempt) if is_sent else None
+            return Effect.NONE
+        if is_sent:
+            Settings(document, attempt.conditions).refresh()
+        must_write = record_read(document, request, self._run) or document.must_be_stored
+        return Effect.OPTIONAL if must_write else Effect.NONE
 
     def response(self, draft: Draft) -> pb.DevicesGetResponse:
-        if self.request.fetch:
-            draft.document.withhold_unfetched()
-        return views.response(draft.document, self.request.view, None if self.request.fetch else self._run)
+        document = _as_sent(draft, self._home, self._unstored)
+        return views.response(document, self.request.view, None if self.request.fetch else self._run)

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from holdfast._shared.documents import marks, ownership, patches, rows, schema
+from holdfast._shared.documents import marks, ownership, patches, rows
 from holdfast._shared.documents.checks import check_revision, check_version, expected_revision
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.edits import Edit
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.patching import Patching, version_after
+from holdfast._shared.documents.settings import Settings
 from holdfast._shared.documents.writing import Attempt, Draft, Effect
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.errors import Reason, error
@@ -58,8 +59,8 @@ class Update(Patching):
         self._attempt = attempt
         return super().apply(document, attempt)
 
-    def change(self, document: Document, inputs: Inputs) -> bool:
-        request, row, is_initial = self.request, self._row, False
+    def change(self, document: Document, attempt: Attempt) -> bool:
+        request, row, is_initial, inputs = self.request, self._row, False, attempt.inputs
         edit = self._permitted_edit(inputs)
         rules, self._has_changed = inputs.schema() if "desired" in edit.sections else "", False
         if self._is_conditional:
@@ -77,8 +78,9 @@ class Update(Patching):
         if row is not None and rows.is_superseded(document.record.row_version, row.version, self._rewinds):
             response.superseded, response.row_version = True, document.record.row_version
             return False
-        self._has_changed = edit.apply(document, response.changes)
-        if "desired" not in edit.sections:
+        settings = Settings(document, attempt.conditions)
+        self._has_changed = edit.apply(document, settings, response.changes)
+        if "desired" not in edit.sections and not response.changes.desired:
             response.desired_revision = document.revision("desired")
         is_whole_row = row is not None and bool(row.desired)
         is_equal = not (self._has_changed or document.must_be_stored)
@@ -90,7 +92,7 @@ class Update(Patching):
             document.record_intents(edit.erased(), is_initial=is_initial)
         # A deleted row has none of the required settings.
         if rules and (not is_whole_row or document.values("desired")):
-            schema.check(rules, document.values("desired"))
+            settings.check_schema(rules)
         return self._has_changed
 
     def _permitted_edit(self, inputs: Inputs) -> Edit:
@@ -146,10 +148,7 @@ class Update(Patching):
         else:
             response = self._repeated(self.earlier, document)
         if self.request.with_documents and document.key_revision:
-            if draft.change is not None:  # the write has given its new fields their revision
-                revision, now_ms = document.key_revision, document.now_ms
-                home = self._attempt.inputs.store.home
-                document = Document(document.device, draft.stored(), revision, now_ms, home)
+            document = draft.written(self._attempt.inputs.store.home)
             response.current.CopyFrom(document.message(with_fields=True))
         return response
 

@@ -17,7 +17,9 @@ from msgspec import Struct
 from msgspec.structs import asdict
 
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.inputs import Inputs
+from holdfast._shared.documents.settings import Conditions
 from holdfast._shared.documents.store import FULL, Found
 from holdfast._shared.revised import ending_with
 from holdfast.errors import HoldfastError, Reason
@@ -62,6 +64,10 @@ class Attempt(NamedTuple):
     answer: Any = None
     kept_version: int = 0
 
+    @property
+    def conditions(self) -> Conditions:
+        return Conditions(self.inputs.rules, self.inputs.schema, has_room=self.may_write)
+
 
 class Swap(Struct, gc=False):
     """The CompareAndSet that stores a document, with `ends_with_revision`. A message would cost far more."""
@@ -75,12 +81,14 @@ class Draft(Struct):
 
     Attributes:
         change: The conditional write of its key, or None if nothing is to be written.
+        has_optional_part: Whether the request can also be carried out with a smaller write, or with none.
     """
 
     found: Found
     document: Document
     effect: Effect
     change: Swap | cache.Delete | None
+    has_optional_part: bool = False
 
     def operation(self) -> cache.Operation:
         """Returns the change as an operation. There must be one."""
@@ -91,14 +99,23 @@ class Draft(Struct):
         return cache.Operation(key=key, delete=self.change)
 
     def can_do_without(self, refusal: HoldfastError) -> bool:
-        """Returns whether the request can be answered although its write was refused."""
-        return self.effect is Effect.OPTIONAL and refusal.reason in _NO_WRITES
+        """Returns whether the request should be computed again without `may_write`, after this refusal."""
+        return self.has_optional_part and refusal.reason in _NO_WRITES
 
     def stored(self) -> bytes:
         """Returns the key's value after the request. After a write, set `document.key_revision` first."""
         if not isinstance(swap := self.change, Swap):
             return self.found.value if swap is None else b""
         return ending_with(swap.value, self.document.key_revision)
+
+    def written(self, home: Home) -> Document:
+        """Returns the document after the request, in which the write's changes have their revision."""
+        if self.change is None:
+            return self.document
+        old = self.document
+        document = Document(old.device, self.stored(), old.key_revision, old.now_ms, home)
+        document.groups = old.groups
+        return document
 
 
 class Write(ABC):
@@ -138,12 +155,14 @@ def decide(write: Write, found: Found, attempt: Attempt) -> Draft:
     """Applies a request to what the shard has. Raises HoldfastError or Lacking."""
     write.prepare(found, attempt)
     document = found.document(write.request.device, attempt.inputs.store, attempt.now_ms)
+    document.groups = attempt.inputs.groups
     if (effect := write.apply(document, attempt)) is Effect.NONE:
         return Draft(found, document, effect, None)
     if effect is Effect.RECORD:
         return Draft(found, document, effect, cache.Delete(if_revision=0))
     if effect is not Effect.REMOVE:
-        return Draft(found, document, effect, Swap(found.revision, document.encoded()))
+        is_optional = attempt.may_write and (effect is Effect.OPTIONAL or document.has_recomposed)
+        return Draft(found, document, effect, Swap(found.revision, document.encoded()), is_optional)
     removal = cache.Delete(if_revision=found.revision, removes=True, leaves_tombstone=True)
     if found.revision:
         removal.kept_version = document.version

@@ -157,7 +157,7 @@ def test_a_watch_resumes_after_each_single_change(client):
 
 def test_a_document_with_damaged_defaults_does_not_fail_a_listing(client):
     record = record_in(client.get("a").value)
-    record.marks.add(id=1, standing=True, covered="[1]")
+    record.inheritance.inherited = "[1]"
     client.put("a", PLAIN + record.SerializeToString())
 
     assert [each.name for each in client.devices.list(stamps=True)] == list(FIRMWARE)[1:]

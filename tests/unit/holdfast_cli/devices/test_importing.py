@@ -50,9 +50,9 @@ def test_a_merge_writes_only_the_fields_that_change(console, monkeypatch):
     """An update takes each field that it names from its rollout, even with the same value."""
     taken, apply = [], Edit.apply
 
-    def observed(edit, document, changes):
+    def observed(edit, document, settings, changes):
         taken.append(edit._set_by_hand(document.values("desired")))
-        return apply(edit, document, changes)
+        return apply(edit, document, settings, changes)
 
     monkeypatch.setattr(Edit, "apply", observed)
 

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 from holdfast._shared.documents import methods
+from holdfast._shared.documents.settings import Conditions, Settings
 from holdfast._shared.documents.store import read_document
 from holdfast._shared.documents.writing import Effect
 from holdfast.devices._fake import FakeDevices, carry_out
@@ -138,7 +139,7 @@ def test_a_rollout_that_was_never_sent_clears_nothing(lamp, earlier, is_copied):
     lamp.update(earlier)
     change = roll_out(lamp)
     document = lamp.run(read_document(lamp.store, "d"))
-    document.withhold_unfetched()
+    document.show_instead(Settings(document, Conditions()).unstored())
     withheld = document.changes("desired", lamp.point)
     assert (json.loads(withheld["patch"]), "full" in withheld) == (earlier, False)
 

@@ -3,6 +3,7 @@
 from holdfast._shared.documents import history
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.edits import Edit
+from holdfast._shared.documents.settings import Conditions, Settings
 from holdfast.v1.devices_pb2 import DeviceChanges, DevicesUpdateRequest
 from holdfast.v1.rollouts_pb2 import RolloutPlan
 from holdfast_node.rollouts.change import Change
@@ -10,7 +11,7 @@ from holdfast_node.rollouts.change import Change
 
 def by_hand(**desired):
     edit = Edit({"desired": desired}, DevicesUpdateRequest())
-    return lambda document: edit.apply(document, DeviceChanges())
+    return lambda document: edit.apply(document, Settings(document, Conditions()), DeviceChanges())
 
 
 def test_a_change_names_its_rollout_until_the_field_is_set_by_hand():

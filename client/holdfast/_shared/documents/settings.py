@@ -1,0 +1,420 @@
+"""Takes a document's `desired` apart into own and inherited values, and stores it as the rules compose it.
+
+Invariants:
+- Every write of `desired`, of the labels or of a row goes through `Settings.store`. So `desired` is what the
+  groups with the stored digest compose, and a write under the same groups need not compose it again.
+- A default that the rules no longer give always goes. One that is new to the device is *withheld* if it would
+  break the schema or a limit.
+- Nothing is composed or noted until the namespace has adopted its groups, because 0.7.0 would not keep it up.
+
+See docs/internals/groups.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import replace
+from functools import cached_property
+from typing import Any, Final, NamedTuple
+
+from holdfast._shared.device_rules import NO_RULES, DeviceRules
+from holdfast._shared.documents import composing, layers, marks, old_marks, patches, rows, schema, trials
+from holdfast._shared.documents.composing import Composed, Offer
+from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.groups import GroupRule, State, Trials
+from holdfast._shared.documents.inheritance import FALLBACK, Inheritance
+from holdfast._shared.documents.marks import Mark
+from holdfast._shared.documents.patches import Json, Path
+from holdfast._shared.documents.path_set import PathSet
+from holdfast._shared.documents.section import Section
+from holdfast._shared.documents.selection import DAMAGE
+from holdfast.errors import InvalidError
+
+SMALL_CHARS: Final = 4 * patches.FIELDS_MAX
+"""JSON up to this length cannot exceed a document's limits on fields and bytes."""
+PROBLEM_CHARS_MAX: Final = 200
+_UNKNOWN: Final = "kept, because the namespace does not know this group"
+_OLD_WINNER: Final = "kept from 0.7.0, although an older group has the same priority"
+_FULL: Final = "withheld, because the namespace is full"
+
+
+class Conditions(NamedTuple):
+    """What composing must know besides the groups.
+
+    Attributes:
+        schema: Returns the namespace's schema. It is called only for a new default, and may raise Lacking.
+        has_room: False if the namespace has just refused the write for lack of space.
+    """
+
+    rules: DeviceRules = NO_RULES
+    schema: Callable[[], str] = str
+    has_room: bool = True
+
+
+class Composition(NamedTuple):
+    """Settings that have not been stored yet.
+
+    Attributes:
+        problems: For each group whose values are withheld, or kept without a rule, the reason.
+        fallbacks: The fallbacks that were offered.
+    """
+
+    composed: Composed
+    problems: dict[str, str]
+    fallbacks: dict[Path, Any]
+
+    @property
+    def desired(self) -> Json:
+        return self.composed.desired
+
+    def withheld(self, group: str) -> str:
+        """Returns why some values of a group do not fit, or "" if all do."""
+        problem = self.problems.get(group, "")
+        return "" if problem == _UNKNOWN else problem
+
+
+class Settings:
+    """The settings of one document during one write, under `document.groups`.
+
+    Create it before the write changes anything. Change the labels first, then call `compose` and `store`.
+
+    Attributes:
+        has_room: As in `Conditions`.
+        lost: After `store`, the defaults that the rules have taken away without a replacement.
+    """
+
+    def __init__(self, document: Document, conditions: Conditions) -> None:
+        self._document, self._conditions = document, conditions
+        self._has_row = self._has_imported_notes = False
+        self._labels_before, self._was_deleted = document.record.labels.json, document.record.row_deleted
+        self.has_room = conditions.has_room
+        self._rules: dict[str, list[GroupRule]] = {}  # by the device's labels
+        self.lost: dict[Path, Any] = {}
+        if document.record.marks and old_marks.is_due(document):
+            old_marks.convert(document)
+
+    @cached_property
+    def before(self) -> Json:
+        """The stored settings."""
+        return self._document.values("desired")
+
+    @cached_property
+    def notes(self) -> Inheritance:
+        try:
+            return Inheritance.of(self._document.record)
+        except DAMAGE:
+            raise self._document.foreign() from None
+
+    @property
+    def own(self) -> Json:
+        """A copy of the stored settings without what is inherited. It has the values of ordinary rollouts."""
+        return composing.without(self.before, self.notes.inherited)
+
+    def rules(self) -> list[GroupRule]:
+        """Returns the groups that the device is in now, with the winner first."""
+        document = self._document
+        if not document.groups.live or rows.is_deleted(document.record) or self._awaits_row():
+            return []
+        if (labels := document.record.labels.json) not in self._rules:
+            self._rules[labels] = document.groups.of_device(document.device, document.values("labels"))
+        return self._rules[labels]
+
+    def _awaits_row(self) -> bool:
+        """A default must not replace the value that a device runs from a row that has yet to be copied."""
+        table, document = self._conditions.rules.table, self._document
+        is_followed = table is not None and document.device.startswith(table.prefix)
+        return is_followed and not self._has_row and document.is_unknown("desired")
+
+    @property
+    def are_all_own(self) -> bool:
+        """Whether the device has nothing to do with groups, so that its settings are its own values."""
+        record = self._document.record
+        has_notes = record.HasField("inheritance") or self._has_imported_notes
+        return not (has_notes or self.rules() or (record.marks and any(it.group for it in record.marks)))
+
+    @property
+    def are_current(self) -> bool:
+        """Whether the stored settings are sure to be the composed ones. It is much quicker than composing."""
+        stored = self._document.record.inheritance
+        if not self._document.groups.is_adopted:
+            return True
+        if stored.problems or stored.digest != _digest_of(self.rules()):
+            return False
+        return bool(stored.digest) or self.are_all_own
+
+    # ---- what a write says about own values ----
+
+    def unset(self, paths: Collection[Path], but: Collection[Path] = ()) -> None:
+        """Keeps away the defaults that the device's groups have now at, above or below these paths."""
+        if paths:
+            meant = PathSet(paths)
+            self._unset([at for at in self._default_paths(self.rules()) if meant.overlaps(at)], but)
+
+    def unset_all(self, but: Collection[Path] = ()) -> None:
+        """Keeps away all defaults of the groups that the device was in before this write."""
+        document = self._document
+        if document.key_revision and not self._was_deleted:
+            labels = patches.loads(self._labels_before or "{}")
+            self._unset(self._default_paths(document.groups.of_device(document.device, labels)), but)
+
+    def _default_paths(self, rules: Iterable[GroupRule]) -> list[Path]:
+        paths = [*filter(self._is_default, self.notes.inherited)]
+        for rule in rules:
+            paths += rule.defaults
+            for change in rule.candidates:
+                paths += rule.fields_of(change) if change.state is State.TRYING else ()
+        return paths
+
+    def _unset(self, paths: list[Path], but: Collection[Path]) -> None:
+        self.notes.unset = [*dict.fromkeys([*self.notes.unset, *(at for at in paths if at not in but)])]
+
+    def decide(self, paths: Collection[Path]) -> None:
+        """Records that a write has decided these fields, so that their fallbacks end."""
+        if self.notes.fallbacks:
+            self._end_fallbacks(PathSet(paths).overlaps)
+
+    def reset(self, paths: Collection[Path]) -> None:
+        """Lets the defaults at and below these paths apply again."""
+        meant = PathSet(paths)
+        self.notes.unset = [path for path in self.notes.unset if not meant.overlaps(path)]
+        self._end_fallbacks(lambda path: meant.overlaps(path) and not self._is_default(path))
+
+    def take_row(self) -> None:
+        """Records that a row replaces the own values. Set `row_deleted` first."""
+        self._has_row, self.notes.unset = True, []
+        keeps_covered = self._conditions.rules.keeps_versions and not self._document.record.row_deleted
+        self._end_fallbacks(lambda path: not (keeps_covered and self._is_default(path)))
+
+    def take_notes(self, desired: Json, notes: Inheritance) -> None:
+        """Continues from the settings and the notes of another document, as an import has them."""
+        self.before, self.notes, self._has_imported_notes = desired, notes, True
+
+    def _is_default(self, path: Path) -> bool:
+        return self.notes.inherited.get(path, FALLBACK) != FALLBACK
+
+    def _end_fallbacks(self, is_meant: Callable[[Path], bool]) -> None:
+        fallbacks = self.notes.fallbacks.items()
+        self.notes.fallbacks = {path: it for path, it in fallbacks if it is None or not is_meant(path)}
+
+    def add_mark(self, mark: Mark) -> None:
+        """Adds a rollout's mark. A field that an evicted mark had deleted stays without a default."""
+        evicted = layers.add(self._document, mark)
+        self.notes.unset += [path for path in evicted if patches.at(self.before, path) is None]
+
+    def trusts_report(self, path: Path) -> bool:
+        """Returns False if the device may be reporting a default for this field, which is no fallback."""
+        notes = self.notes
+        doubted = [at for at, value in notes.fallbacks.items() if value is None]
+        doubted += filter(self._is_default, notes.inherited)
+        return not any(marks.overlap(path, each) for each in doubted)
+
+    # ---- composing ----
+
+    def compose(
+        self,
+        own: Json,
+        *,
+        held: Iterable[Path] | None = None,
+        candidates: Trials | None = None,
+        fallbacks: Mapping[Path, Any] | None = None,
+    ) -> Composition:
+        """Returns the settings that the device would have with these own values. It changes nothing.
+
+        Args:
+            own: The own values.
+            held: The fields of ordinary rollouts, which get no default even if they were deleted. Default:
+                those that the marks hold.
+            candidates: What the device has of each candidate. Default: `trials.candidates`.
+            fallbacks: The values in `own` that an undo is just restoring from a report.
+        """
+        document, notes = self._document, self.notes
+        if not document.groups.is_adopted or (self.are_all_own and not document.record.marks):
+            return Composition(Composed(own, {}), {}, {})
+        unsent: Collection[Path] = ()
+        restored = dict(fallbacks or {})
+        if document.record.marks:
+            held = layers.ordinary_paths(document) if held is None else held
+            candidates = trials.candidates(document) if candidates is None else candidates
+            restored, unsent = marks.restored_fallbacks(document.record) | restored, trials.unsent(document)
+        restored = {at: it for at, it in restored.items() if patches.is_identical(patches.at(own, at), it)}
+        own = composing.without(own, restored) if restored else own
+        offers = composing.offers_of_groups(self.rules(), candidates or {}, notes.winners)
+        offers += (unknown := self._offers_of_unknown())
+        if known := notes.fallbacks | restored:
+            offers.append(composing.offer_of_fallbacks({at: known[at] for at in known if at not in unsent}))
+        composed, withheld = self._fitted(own, offers, PathSet([*notes.unset, *(held or ())]))
+        sources = {group for group, _ in composed.sources.values()}
+        problems = {group: _UNKNOWN for group, _ in unknown if group in sources}
+        return Composition(composed, problems | withheld, known)
+
+    def _offers_of_unknown(self) -> list[Offer]:
+        """An unknown group is not a deleted one, so a device keeps the values that it has from it.
+
+        It also keeps them while a new group of that name is being tried, except in its own trial.
+        """
+        document, inherited, offers = self._document, self.notes.inherited, list[Offer]()
+        for group in () if rows.is_deleted(document.record) else dict.fromkeys(inherited.values()):
+            rule = document.groups.by_name.get(group)
+            is_unknown = rule is None or (rule.is_untried and self.notes.problems.get(group) == _UNKNOWN)
+            if is_unknown and group != FALLBACK:
+                own_trials = (mark for mark in document.record.marks[:] if rule and mark.group == group)
+                tried = {path for mark in own_trials for path in marks.paths_of(mark)}
+                paths = (path for path, name in inherited.items() if name == group and path not in tried)
+                offers.append((group, composing.defaults_at(paths, self.before)))
+        return offers
+
+    def _fitted(self, own: Json, offers: list[Offer], unset: PathSet) -> tuple[Composed, dict[str, str]]:
+        """Composes the settings, without the new values of as few groups as it can tell are at fault."""
+        composed = composing.compose(own, offers, unset)
+        if not (adding := self._adding(composed)) or not (objection := self._objection(composed)):
+            return composed, {}
+        for group in reversed(adding) if len(adding) > 1 else ():
+            composed = composing.compose(own, self._without_new(offers, [group]), unset)
+            if not self._objection(composed):
+                return composed, {group: objection}
+        composed = composing.compose(own, self._without_new(offers, adding), unset)
+        if self._adding(composed) and self._objection(composed):  # lower groups have taken their place
+            composed = composing.compose(own, self._without_new(offers, dict(offers)), unset)
+        return composed, dict.fromkeys(adding, objection)
+
+    def _is_new(self, path: Path, value: Any) -> bool:
+        return not patches.is_identical(patches.at(self.before, path), value)
+
+    def _adding(self, composed: Composed) -> list[str]:
+        """Returns the groups that give the device a value that it does not have yet."""
+        adding: list[str] = []
+        for path, (group, default) in composed.sources.items():
+            if group not in adding and self._is_new(path, default.value):
+                adding.append(group)
+        return adding
+
+    def _without_new(self, offers: list[Offer], groups: Collection[str]) -> list[Offer]:
+        def known(defaults: Mapping[Path, Any]) -> dict[Path, Any]:
+            return {path: it for path, it in defaults.items() if not self._is_new(path, it.value)}
+
+        return [(group, known(defaults) if group in groups else defaults) for group, defaults in offers]
+
+    def _objection(self, composed: Composed) -> str:
+        """Returns why settings with new defaults cannot be stored, or "" if they can."""
+        if not self.has_room and self._adding(composed):
+            return _FULL
+        try:
+            check_limits(composed.desired)
+            if text := self._conditions.schema():
+                schema.check(text, composed.desired)
+        except InvalidError as refusal:
+            return f"withheld: {refusal.message}"[:PROBLEM_CHARS_MAX]
+        return ""
+
+    def check_schema(self, text: str) -> None:
+        """Raises INVALID if the stored settings break a schema. A default that has just gone is no reason."""
+        desired = self._document.values("desired")
+        try:
+            schema.check(text, desired)
+        except InvalidError:
+            if not self.lost:
+                raise
+            with_lost = composing.compose(desired, [composing.offer_of_fallbacks(self.lost)], PathSet())
+            schema.check(text, with_lost.desired)
+
+    # ---- storing ----
+
+    def refresh(self) -> Json:
+        """Brings the stored settings in line with the rules. Returns the patch that has changed them."""
+        if self.are_current:
+            return {}
+        composition = self.compose(self.own)
+        self._document.must_be_stored |= self.store(composition)
+        self._document.has_recomposed |= self._document.must_be_stored
+        return patches.difference(self.before, composition.desired)
+
+    def store(self, composition: Composition, **options: Any) -> bool:
+        """Stores settings, and returns whether they have changed. `options` are for `Document.patch`."""
+        document = self._document
+        unsent = trials.unsent(document) if document.record.marks else []
+        if document.groups.is_adopted and (composition.composed.sources or not self.are_all_own):
+            self._note(composition, unsent)
+        has_changed = document.patch("desired", composition.desired, replace=True, **options)
+        if has_changed and unsent and self.lost.keys() <= set(unsent):
+            document.record_unsent()
+        return has_changed
+
+    def _note(self, composition: Composition, unsent: Collection[Path]) -> None:
+        """Stores the notes and the trial records for new settings. `unsent` is from `trials.unsent`."""
+        document, rules, (desired, sources) = self._document, self.rules(), composition.composed
+        if document.record.marks:
+            trials.follow(document, rules, self.before, composition.composed)
+        inherited = {path: group for path, (group, _) in sources.items()}
+        unset = PathSet(self.notes.unset)
+        gone = [path for path in self.notes.inherited.keys() - inherited.keys() if self._is_default(path)]
+        gone = sorted(path for path in gone if patches.at(desired, path) is None)
+        self.lost = {path: patches.at(self.before, path) for path in gone if not unset.overlaps(path)}
+        notes = replace(self.notes, inherited=inherited)
+        notes.unset = [path for path in notes.unset if patches.at(desired, path) is None]
+        notes.fallbacks = self._fallbacks_after(composition, [at for at in gone if at not in unsent])
+        notes.winners = {at: it for at, it in notes.winners.items() if any(it == rule.name for rule in rules)}
+        notes.problems = {it: _OLD_WINNER for at, it in notes.winners.items() if inherited.get(at) == it}
+        notes.problems |= {group: why for group, why in composition.problems.items() if group != FALLBACK}
+        has_new_notes = notes.store(document.record, _digest_of(rules))
+        document.must_be_stored |= has_new_notes
+        document.has_recomposed |= has_new_notes or bool(self._adding(composition.composed))
+
+    def _fallbacks_after(self, composition: Composition, gone: list[Path]) -> dict[Path, Any]:
+        """Returns `Inheritance.fallbacks` for these settings. `gone` are the defaults that they lack."""
+        desired, known = composition.desired, composition.fallbacks.items()
+        fallbacks = {path: it for path, it in known if it is None or patches.at(desired, path) is not None}
+        fallbacks |= dict.fromkeys(gone)
+        record = self._document.record
+        has_row = self._has_row or record.HasField("row_version")
+        # A row and its groups decide the settings, but no delta tells an MQTT device of a deletion.
+        if not record.reported.json or (has_row and not self._conditions.rules.keeps_versions):
+            return fallbacks
+        reported = self._document.values("reported")
+        for path, (_, default) in composition.composed.sources.items():
+            is_first = path not in fallbacks and patches.at(self.before, path) is None
+            value = patches.at(reported, path) if is_first else None
+            if value is not None and not patches.agrees(default.value, value) and self._is_its_own(path):
+                fallbacks[path] = value
+        return fallbacks
+
+    def _is_its_own(self, path: Path) -> bool:
+        """Returns whether a device's report of a field without a value is not one that it was given."""
+        deleted = PathSet(self._stored_section.deletions())
+        return self.trusts_report(path) and not deleted.overlaps(path)
+
+    @cached_property
+    def _stored_section(self) -> Section:
+        return self._document.section("desired")
+
+    # ---- sending ----
+
+    def unstored(self) -> Json | None:
+        """Returns the settings to send if they are not the stored ones, because a write was not possible.
+
+        A rollout's value may go out only once its deadline is stored. Any other default goes out at once,
+        except in a mirror, whose documents may be newer than its groups.
+        """
+        document = self._document
+        if document.is_unfetched():
+            own = marks.fetched_values(document.record, self.own)
+            held = layers.ordinary_paths(document, only_fetched=True)
+            candidates = trials.candidates(document, only_fetched=True)
+            return self.compose(own, held=held, candidates=candidates).desired
+        if document.is_in_mirror or self.are_current:
+            return None
+        desired = self.compose(self.own).desired
+        return desired if patches.difference(self.before, desired) else None
+
+
+def check_limits(desired: Json) -> None:
+    """Raises INVALID if a document cannot have these settings."""
+    if len(text := patches.encoded(desired)) > SMALL_CHARS:
+        patches.within_size(text, "desired", "would have")
+        patches.check_count(len(patches.fields(desired)), "desired", "would have")
+
+
+def _digest_of(rules: Iterable[GroupRule]) -> int:
+    digest = 0
+    for rule in rules:
+        digest ^= rule.digest
+    return digest
