@@ -16,15 +16,14 @@ import (
 )
 
 // namespacedServices are those for which an absent namespace means "default". For the others it means all.
-var namespacedServices = []string{"Cache", "Watch", "Devices", "Changes", "Mirrors", "Rollouts", "Tables"}
+var namespacedServices = []string{"Cache", "Watch", "Devices", "Changes", "Mirrors", "Rollouts", "Groups", "Tables"}
 
 // Conn returns a connection for the stubs in holdfastv1, with the client's credentials. Each call goes to a node that
 // is not known to be silent or down, and is not retried. It waits for a silent node until its deadline, or without one
 // for Config.Timeout, but at least 15 s once it was sent.
 //
-// A request to Cache, Watch, Devices, Changes, Mirrors, Rollouts or Tables that names no namespace gets the client's,
-// unless the
-// call has the metadata holdfast-namespace.
+// A request to Cache, Watch, Devices, Changes, Mirrors, Rollouts, Groups or Tables that names no namespace gets the
+// client's, unless the call has the metadata holdfast-namespace.
 func (c *Client) Conn() grpc.ClientConnInterface { return channel{client: c} }
 
 type channel struct {

@@ -26,6 +26,14 @@ type Device struct {
 	Heard   time.Time // when the device was last in touch, up to 30 s early; zero: never
 	// RowVersion is the highest DeviceUpdate.RowVersion that the document has received, or nil.
 	RowVersion *uint64
+
+	// Only GetDeviceWithSources fills in the rest. Its paths are JSON Pointers into Desired. See Source.
+
+	Defaults  []DeviceDefault   // of the device's groups, including those that do not apply
+	Rollouts  map[string]string // for each path, the rollout that has set or deleted it, and whose undo would revert that
+	Unset     []string          // the fields that were unset, so that they get no default
+	Fallbacks []string          // the fields that have what the device had reported before it got a value that it has lost
+	fields    map[string]bool   // the paths of Desired; nil if the sources are unknown
 }
 
 // Section is a part of a device's document.

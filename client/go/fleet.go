@@ -31,6 +31,8 @@ type DeviceSelection struct {
 	Differs bool
 	// SilentFor selects the devices that have not been heard from for this long, or never. They may appear 30 s late.
 	SilentFor time.Duration
+	// DefaultProblems selects the devices for which a DeviceDefault had a Problem at their last write.
+	DefaultProblems bool
 }
 
 func (s DeviceSelection) message() (*pb.DeviceSelection, *Error) {
@@ -39,11 +41,12 @@ func (s DeviceSelection) message() (*pb.DeviceSelection, *Error) {
 	}
 	texts := slices.Concat([]string{s.Prefix}, s.Where, slices.Collect(maps.Keys(s.Labels)), slices.Collect(maps.Values(s.Labels)))
 	return &pb.DeviceSelection{
-		Prefix:   s.Prefix,
-		Labels:   s.Labels,
-		Where:    s.Where,
-		Differs:  s.Differs,
-		SilentMs: uint64((s.SilentFor + time.Millisecond - 1).Milliseconds()),
+		Prefix:          s.Prefix,
+		Labels:          s.Labels,
+		Where:           s.Where,
+		Differs:         s.Differs,
+		SilentMs:        uint64((s.SilentFor + time.Millisecond - 1).Milliseconds()),
+		DefaultProblems: s.DefaultProblems,
 	}, checkText("the selection", strings.Join(texts, " "))
 }
 

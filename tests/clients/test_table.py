@@ -14,14 +14,17 @@ import signal
 import subprocess
 from concurrent.futures import wait
 from pathlib import Path
+from unittest.mock import ANY
 
 import holdfast
 import pytest
+from holdfast.groups import Group
 from holdfast.v1 import types_pb2
 from holdfast_chaos.cluster.layout import free_ports
 
-from tests.certificates import Certificates
+from tests.certificates import Certificates, variables
 from tests.clients.driving import PACKAGES, Driver, Failed, chosen, commands, environment, refusal
+from tests.integration.dev_cluster import CLI
 from tests.integration.example_programs import ROOT
 from tests.integration.process_cluster import eventually, running
 from tests.release import package_surface, record, upgrade_steps
@@ -363,6 +366,76 @@ def test_a_live_row_brings_its_labels_and_a_reset_removes_an_own_value(cluster, 
     with cluster.connect(cluster.token, namespace="fleet") as judge:
         found = judge.devices.get(key)
     assert (found.desired, found.labels, found.row_deleted) == ({"a": 1}, {"site": "oslo"}, False)
+
+
+@pytest.fixture(scope="module")
+def layered(cluster):
+    """Gives the device `mixed` a value from each source, and returns its API token.
+
+    The device `mixed-full` has no room for a default.
+    """
+    below = Group("all", {"tz": "UTC", "hz": 50, "dim": 1, "net": {"mtu": 1500}}, prefix="mixed")
+    site = Group("oslo", {"tz": "CET"}, labels={"site": "layered"}, priority=1)
+    with cluster.connect(cluster.token, namespace="fleet") as judge:
+        devices = judge.devices
+        judge.groups.apply([below, site])
+        devices.update("mixed", reported={"fan": 3})
+        devices.update("mixed", {"dim": 2, "hz": None, "a/b": [1]}, labels={"site": "layered"})
+        judge.groups.apply([Group("gone", {"fan": 9}, prefix="mix")], canary="100%")
+        devices.sync("mixed")
+        judge.groups.delete("gone")
+        devices.sync("mixed")
+        devices.update("mixed-full", {f"n{number}": 0 for number in range(1000)})
+        judge.rollouts.start("boost", {"gain": 2}, devices=["mixed"])
+        admin = environment(cluster.endpoints) | variables(cluster.tls._asdict())
+        with subprocess.Popen([*CLI, "worker"], env=admin | {"HOLDFAST_TOKEN": cluster.token}) as worker:
+            try:
+                eventually(lambda: "gain" in devices.get("mixed").desired, "the rollout has written")
+            finally:
+                worker.kill()
+    return cluster.user("mixed", "device -n fleet")
+
+
+def test_a_device_says_where_each_value_comes_from(fleet, layered):
+    expected = {
+        "tz": ["group", "oslo"],
+        "/net/mtu": ["group", "all"],
+        "dim": ["own", ""],
+        "a~1b": ["own", ""],
+        "gain": ["rollout", "boost"],
+        "fan": ["fallback", ""],
+        "hz": ["unset", ""],
+        "absent": None,
+    }
+
+    found = fleet("device_sources", device="mixed", paths=[*expected])
+
+    assert dict(zip(expected, found["sources"], strict=True)) == expected
+    assert (found["rollouts"], found["unset"], found["fallbacks"]) == ({"/gain": "boost"}, ["/hz"], ["/fan"])
+    assert {path: rest for path, *rest in found["defaults"]} == {
+        "/tz": ["CET", "oslo", ANY, True, ""],
+        "/net/mtu": [1500, "all", ANY, True, ""],
+        "/dim": [1, "all", ANY, False, ""],
+        "/hz": [50, "all", ANY, False, ""],
+    }
+    assert fleet("device_sources", device="missing", paths=[]) is None
+
+
+def test_a_withheld_default_has_a_reason_and_is_selected(fleet, layered):
+    found = fleet("device_sources", device="mixed-full", paths=["tz"])
+
+    assert found["sources"] == [None]
+    assert {(applies, "1000" in problem) for *_, applies, problem in found["defaults"]} == {(False, True)}
+    assert [*fleet("device_list", prefix="mixed", default_problems=True)] == ["mixed-full"]
+
+
+def test_a_source_that_is_hidden_is_unknown(name, start, cluster, fleet, layered):
+    """A narrower view leaves it out, and a device may not learn its groups."""
+    driver = start(name, cluster.endpoints, **cluster.tenant | {"HOLDFAST_TOKEN": layered})
+    for client, view in ((fleet, {"is_narrow": True}), (driver.connect(namespace="fleet"), {})):
+        found = client("device_sources", device="mixed", paths=["tz", "dim", "fan"], **view)
+        assert found.pop("sources") == [["unknown", ""]] * 3
+        assert not any(found.values())
 
 
 def test_a_watch_of_a_device_resumes_with_what_was_missed(fleet, key):

@@ -54,6 +54,13 @@ export class Devices {
     return found ? this.#cluster.documents.document(found, device) : undefined;
   }
 
+  /** Reads a document linearizably, with what `sourceOf` needs. It costs more than `get`. Undefined: there is none. */
+  async getWithSources(device: string, ...options: [t.CallOptions?]): Promise<t.DeviceDocument | undefined> {
+    const call = check.last(options, check.CALL);
+    const { document: found } = await this.#cluster.submit(new GetDevice(check.text(device, "device"), "ALL"), call);
+    return found ? this.#cluster.documents.withSources(found, device) : undefined;
+  }
+
   /** Reads only the desired settings, which costs less than `get`. Undefined: there is no document. */
   async getDesired(device: string, ...options: [t.ReadOptions?]): Promise<t.DeviceSection | undefined> {
     const read = check.last(options, check.READ);

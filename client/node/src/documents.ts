@@ -42,6 +42,16 @@ export class DocumentReader {
     };
   }
 
+  /** Takes the full view. A node hides the sources from the device itself, together with the labels. */
+  withSources(found: DeviceDocument__Output, device: string): t.DeviceDocument {
+    const document = this.document(found, device);
+    if (!found.labels) return document;
+    const defaults = found.defaults.map(({ path, value, group, rollout, applies, problem }) => {
+      return { path, value: this.parse(value, path.split("/").at(-1)), group, rollout, applies, problem };
+    });
+    return { ...document, defaults, rollouts: found.rollouts, unset: found.unset, fallbacks: found.fallbacks };
+  }
+
   /** Makes each integer of a named field a bigint. The items of an array have the name of their field. */
   private typed(part: unknown, name: string, names: ReadonlySet<string>): unknown {
     if (typeof part === "bigint") return names.has(name) ? part : this.unnamed(`${part}`);

@@ -24,6 +24,7 @@ const LIST_OPTIONS = {
   labels: labelsOf,
   where: textsOf,
   differs: check.flag,
+  defaultProblems: check.flag,
   silentMs: check.atLeast(0),
 };
 const COUNT_OPTIONS = { ...LIST_OPTIONS, by: textsOf };

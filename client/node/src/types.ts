@@ -131,7 +131,32 @@ export type DeviceDocument = {
   delta: JsonObject;
   /** The highest `rowVersion` of its updates. Absent if none had one. */
   rowVersion?: bigint;
+  /**
+   * Those of its groups, including those that do not apply. This and the next three are present only after
+   * `getWithSources`, and unless the caller is the device itself. Their paths are JSON Pointers into `desired`.
+   */
+  defaults?: DeviceDefault[];
+  /** For each path, the rollout that has set or deleted it, and whose undo would revert that. */
+  rollouts?: Record<string, string>;
+  /** The fields that were unset, so that they get no default. */
+  unset?: string[];
+  /** The fields that have what the device had reported before it got a value that it has lost again. */
+  fallbacks?: string[];
 };
+/** The value that a group gives a field of one device. */
+export type DeviceDefault = {
+  path: string;
+  value: unknown;
+  group: string;
+  /** The rollout that gave the group this value, or else the group's name. */
+  rollout: string;
+  /** False if the device has a value of its own, the field was unset, or the default is withheld. */
+  applies: boolean;
+  /** Why the default is withheld, or why the device keeps it although no group gives it. Usually empty. */
+  problem: string;
+};
+/** The result of `sourceOf`. `name` is that of the group or the rollout, and empty for the other kinds. */
+export type DeviceSource = { kind: "own" | "rollout" | "group" | "fallback" | "unset" | "unknown"; name: string };
 /** `ifVersion` is that of the document, and `ifRevision` the highest of the sections concerned. 0: there is none. */
 export type DeviceDeleteOptions = CallOptions & { ifVersion?: number; ifRevision?: Integer };
 /** `replace` also deletes the fields that the patches do not have, in the sections that have a patch. */
@@ -177,6 +202,8 @@ export type DeviceSelection = CallOptions & {
   differs?: boolean;
   /** Those that have not been heard from for this long, or never. They may appear 30 s late. */
   silentMs?: number;
+  /** Those for which a default had a `problem` at their last write. */
+  defaultProblems?: boolean;
 };
 /** The largest group comes first. It has one value for each path of `by`, which is null if the field is missing. */
 export type DeviceCounts = { total: number; groups: { values: unknown[]; count: number }[] };

@@ -6,7 +6,7 @@ const { connect, protoDirectory } = require("..");
 const { LEVEL_MIN } = require("../dist/floor");
 
 const FORMAT = { includeDirs: [protoDirectory], longs: Number, enums: String, defaults: true };
-const FILES = ["cache", "devices", "placement", "changes", "mirrors", "rollouts", "tables"];
+const FILES = ["cache", "devices", "placement", "changes", "mirrors", "rollouts", "groups", "tables"];
 const definitions = loadSync(
   FILES.map((name) => `holdfast/v1/${name}.proto`),
   FORMAT,

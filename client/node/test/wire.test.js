@@ -89,7 +89,7 @@ test("a write has the canonical bytes", () => {
 test("a stub's request gets the namespace only where an absent one means default", () => {
   const named = (namespace) => ({ namespace, key: { namespace, key }, start: { namespace } });
   const namespaceOf = ({ namespace, key, start }) => namespace ?? (key ?? start)?.namespace;
-  for (const service of ["Cache", "Watch", "Devices", "Changes", "Mirrors", "Rollouts", "Tables"]) {
+  for (const service of ["Cache", "Watch", "Devices", "Changes", "Mirrors", "Rollouts", "Groups", "Tables"]) {
     for (const { path, requestSerialize, requestDeserialize } of Object.values(services[service].service)) {
       const filled = (namespace) => {
         const request = path.endsWith("/Wait") ? { namespace } : named(namespace);

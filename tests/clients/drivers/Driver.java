@@ -66,6 +66,7 @@ public record Driver(JsonObject fields) {
             case "cached_call" -> Contract.cachedCall(client, this);
             case "sample_call" -> Samples.sampleCall(client, this);
             case "device_sync" -> new Fleet(client.devices(), this).sync();
+            case "device_sources" -> new Fleet(client.devices(), this).sources();
             case "device_list" -> new Fleet(client.devices(), this).list();
             case "device_count" -> new Fleet(client.devices(), this).count();
             case "txn" -> txn(client.txn());

@@ -2,7 +2,10 @@ import com.google.gson.JsonParser;
 import holdfast.client.DeviceFilter;
 import holdfast.client.DeviceSync;
 import holdfast.client.Devices;
+import java.util.Arrays;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
 import java.util.stream.Collectors;
 
@@ -13,6 +16,24 @@ record Fleet(Devices devices, Driver request) {
         if (request.has("value")) sync = sync.reporting(request.text("value"));
         var change = devices.sync(request.text("device"), sync);
         return Map.of("is_full", change.isFull(), "patch", change.patch(), "point", change.point());
+    }
+
+    Object sources() {
+        var name = request.text("device");
+        var found = (request.has("is_narrow") ? devices.get(name) : devices.getWithSources(name)).orElse(null);
+        if (found == null) return null;
+        var sources = Arrays.stream(request.texts("paths"))
+                .map(found::source)
+                .map(source -> source.map(it -> List.of(it.kind().name().toLowerCase(Locale.ROOT), it.name())))
+                .map(source -> source.orElse(null));
+        var answer = new HashMap<String, Object>(Map.of("sources", sources.toList()));
+        found.sources().ifPresent(known -> {
+            var defaults = known.defaults().stream()
+                    .map(it -> List.of(it.path(), JsonParser.parseString(it.value()), it.group(), it.rollout(), it.applies(), it.problem()));
+            answer.put("defaults", defaults.toList());
+            answer.putAll(Map.of("rollouts", known.rollouts(), "unset", known.unset(), "fallbacks", known.fallbacks()));
+        });
+        return answer;
     }
 
     Object list() {
@@ -46,6 +67,7 @@ record Fleet(Devices devices, Driver request) {
         for (var condition : request.has("where") ? request.texts("where") : new String[0]) {
             filter = filter.where(condition);
         }
+        if (request.has("default_problems")) filter = filter.withDefaultProblems();
         if (request.has("labels")) {
             for (var label : request.fields().getAsJsonObject("labels").entrySet()) {
                 filter = filter.label(label.getKey(), label.getValue().getAsString());

@@ -73,6 +73,7 @@ type request struct {
 	Timeout_ms, Bound_ms                                                           time.Duration
 	TTL_ms                                                                         *float64
 	If_absent, If_present                                                          bool
+	Is_narrow, Default_problems                                                    bool
 	Cached, Write_behind, Forever                                                  bool
 	Outage_timeout_ms, Absent_ttl_ms, Max_staleness_ms, After_ms                   float64
 	Max_bypass_loads, Version                                                      int
@@ -197,7 +198,7 @@ func perform(ctx context.Context, r request) (_ any, err error) {
 		err = abandonedCall(ctx, c, r)
 	case "log_everything":
 		slog.SetLogLoggerLevel(slog.LevelDebug)
-	case "device_sync", "device_list", "device_count", "fleet_watch":
+	case "device_sync", "device_sources", "device_list", "device_count", "fleet_watch":
 		return performOnFleet(ctx, c, r)
 	case "txn":
 		done, err := c.Txn(ctx, holdfast.Txn{If: each(r.Compares, compare), Then: each(r.Then, step), Else: each(r.Otherwise, step)})

@@ -4,7 +4,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 import grpc from "@grpc/grpc-js";
 import loader from "@grpc/proto-loader";
-import { connect, Holdfast, InvalidationPendingError, protoDirectory } from "holdfast-client";
+import { connect, Holdfast, InvalidationPendingError, protoDirectory, sourceOf } from "holdfast-client";
 import { cachedCall, keyvCache } from "./contract.mjs";
 import { abandonedCall, sampleCall } from "./samples.mjs";
 
@@ -190,6 +190,14 @@ const operations = {
     if (!document) return null;
     const { values, revision } = document.desired;
     return { desired: JSON.stringify(values), version: document.version, revision, row_version: document.rowVersion };
+  },
+  async device_sources(client, { device, paths, isNarrow }) {
+    const document = await (isNarrow ? client.devices.get(device) : client.devices.getWithSources(device));
+    if (!document) return null;
+    const sources = paths.map((path) => sourceOf(document, path)).map((it) => it && [it.kind, it.name]);
+    const defaults = document.defaults?.map((it) => [it.path, it.value, it.group, it.rollout, it.applies, it.problem]);
+    const { rollouts, unset, fallbacks } = document;
+    return { sources, defaults, rollouts, unset, fallbacks };
   },
   async device_get_desired(client, { device, ...options }) {
     const desired = await client.devices.getDesired(device, options);

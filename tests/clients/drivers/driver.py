@@ -83,6 +83,22 @@ async def burst(client, count, prefix, value, **options):
     return {"succeeded": count - failed.total(), "failed": failed}
 
 
+async def read_sources(devices, device, paths, is_narrow=False):
+    found = await (anext(aiter(devices.list(prefix=device))) if is_narrow else devices.get(device))
+    if found is None:
+        return None
+    defaults = [
+        [path, it.value, it.group, it.rollout, it.applies, it.problem] for path, it in found.defaults.items()
+    ]
+    return {
+        "sources": [found.source(path) for path in paths],
+        "defaults": defaults,
+        "rollouts": dict(found.rollouts),
+        "unset": found.unset,
+        "fallbacks": found.fallbacks,
+    }
+
+
 async def perform_on_device(number, devices, op, given):
     match op:
         case "device_get":
@@ -90,6 +106,10 @@ async def perform_on_device(number, devices, op, given):
             if found is not None:
                 revision = str(found.desired.revision)
                 return {"desired": json.dumps(found.desired), "version": found.version, "revision": revision}
+        case "device_sources":
+            return await read_sources(devices, **given)
+        case "device_list":
+            return {found.name: json.dumps(found.desired) async for found in devices.list(**given)}
         case "device_get_desired":
             found = await devices.get_desired(**given)
             return None if found is None else json.dumps(found)

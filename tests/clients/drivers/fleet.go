@@ -7,9 +7,34 @@ import (
 	"holdfast.invalid/holdfast"
 )
 
+func readSources(ctx context.Context, c *holdfast.Client, r request) (any, error) {
+	device, err := c.GetDeviceWithSources(ctx, r.Device)
+	if r.Is_narrow {
+		device, err = c.GetDevice(ctx, r.Device)
+	}
+	if device == nil {
+		return nil, err
+	}
+	sources := each(r.Paths, func(path string) any {
+		if source := device.Source(path); source.Kind != holdfast.SourceNone {
+			return []any{source.Kind, source.Name}
+		}
+		return nil
+	})
+	defaults := each(device.Defaults, func(it holdfast.DeviceDefault) any {
+		return []any{it.Path, it.Value, it.Group, it.Rollout, it.Applies, it.Problem}
+	})
+	return object{
+		"sources": sources, "defaults": defaults, "rollouts": device.Rollouts, "unset": device.Unset, "fallbacks": device.Fallbacks,
+	}, nil
+}
+
 func performOnFleet(ctx context.Context, c *holdfast.Client, r request) (any, error) {
 	selection := holdfast.DeviceSelection{Prefix: string(r.Prefix), Labels: r.Labels, Where: r.Where}
+	selection.DefaultProblems = r.Default_problems
 	switch r.Op {
+	case "device_sources":
+		return readSources(ctx, c, r)
 	case "device_sync":
 		sync := holdfast.DeviceSync{Since: r.Since}
 		if r.Value != "" {

@@ -73,7 +73,7 @@ export class GetDevice extends DeviceOperation<Result> implements Read {
 
   constructor(
     device: string,
-    readonly view: "DESIRED" | "VALUES",
+    readonly view: "DESIRED" | "VALUES" | "ALL",
     readonly level: Level = "LINEARIZABLE",
     readonly boundMs: number | undefined = undefined,
     orderedKeys?: Binary[],

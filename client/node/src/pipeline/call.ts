@@ -87,8 +87,8 @@ export interface UnaryOperation<Value = unknown> extends Operation<Value> {
   reply(response: Buffer): Reply<Value>;
 }
 
-/** The forms in which a key can be read: as its value, or as a view of a device's document. */
-export const VIEW_NUMBERS = { PLAIN: 0, DESIRED: 1, VALUES: 2 } as const;
+/** The forms in which a key can be read: as its value, or as a view of a device's document. No near cache holds ALL. */
+export const VIEW_NUMBERS = { PLAIN: 0, DESIRED: 1, VALUES: 2, ALL: 0 } as const;
 export type View = keyof typeof VIEW_NUMBERS;
 
 /** The read of one key or device. */

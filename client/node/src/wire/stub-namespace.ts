@@ -10,7 +10,7 @@ interface Location {
 
 const FIRST_FIELD: Location = { field: 1 };
 const IN_KEY: Location = { field: 1, embedded: "always" };
-const SERVICES = new Set(["Cache", "Watch", "Devices", "Changes", "Mirrors", "Rollouts", "Tables"]);
+const SERVICES = new Set(["Cache", "Watch", "Devices", "Changes", "Mirrors", "Rollouts", "Groups", "Tables"]);
 /** The methods of those services whose namespace is not the first field. */
 const LOCATIONS: Record<string, Location> = {
   "Cache/Get": IN_KEY,

@@ -45,6 +45,11 @@ public final class DeviceFilter {
         return new DeviceFilter(selection.toBuilder().setDiffers(true));
     }
 
+    /** Those for which a {@link DeviceSources.Default} had a problem at their last write. */
+    public DeviceFilter withDefaultProblems() {
+        return new DeviceFilter(selection.toBuilder().setDefaultProblems(true));
+    }
+
     /** Those that have not been heard from for this long, or never. They may appear 30 s late. */
     public DeviceFilter silentFor(Duration time) {
         return new DeviceFilter(

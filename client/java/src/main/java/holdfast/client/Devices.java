@@ -54,6 +54,7 @@ public final class Devices {
      * @param version rises with each update that changes a section
      * @param heard its last report, if there was one
      * @param rowVersion the highest that it has received from {@link DeviceUpdate#row}, if any
+     * @param sources present only after {@link Devices#getWithSources}, and unless the caller is the device itself
      */
     public record Document(
             String device,
@@ -64,8 +65,38 @@ public final class Devices {
             long version,
             Instant created,
             Optional<Instant> heard,
-            OptionalLong rowVersion) {
+            OptionalLong rowVersion,
+            Optional<DeviceSources> sources) {
+        /** Makes a document whose sources are unknown. */
+        public Document(
+                String device,
+                Content desired,
+                Content reported,
+                Content labels,
+                String delta,
+                long version,
+                Instant created,
+                Optional<Instant> heard,
+                OptionalLong rowVersion) {
+            this(device, desired, reported, labels, delta, version, created, heard, rowVersion, Optional.empty());
+        }
+
+        /**
+         * Says where one desired field comes from. The result is empty if there is no such field, and UNKNOWN without
+         * {@link #sources}.
+         *
+         * @param path a JSON Pointer, whose first slash may be left out, such as "net/mtu"
+         */
+        public Optional<DeviceSources.Source> source(String path) {
+            if (sources.isEmpty()) return Optional.of(new DeviceSources.Source(DeviceSources.Kind.UNKNOWN, ""));
+            return sources.get().find(path);
+        }
+
         private static Document of(DeviceDocument found) {
+            return of(found, Optional.empty());
+        }
+
+        private static Document of(DeviceDocument found, Optional<DeviceSources> sources) {
             return new Document(
                     found.getDevice(),
                     Content.of(found.getDesired()),
@@ -75,7 +106,8 @@ public final class Devices {
                     Integer.toUnsignedLong(found.getVersion()),
                     Instant.ofEpochMilli(found.getCreatedMs()),
                     Optional.of(found.getHeardMs()).filter(ms -> ms != 0).map(Instant::ofEpochMilli),
-                    found.hasRowVersion() ? OptionalLong.of(found.getRowVersion()) : OptionalLong.empty());
+                    found.hasRowVersion() ? OptionalLong.of(found.getRowVersion()) : OptionalLong.empty(),
+                    sources);
         }
     }
 
@@ -115,6 +147,12 @@ public final class Devices {
     /** Reads a document at a level. */
     public Optional<Document> get(String device, Read read) {
         return find(device, read, View.VIEW_VALUES).map(Document::of);
+    }
+
+    /** Reads a document linearizably, with its {@link Document#sources}. This costs more than {@link #get}. */
+    public Optional<Document> getWithSources(String device) {
+        return find(device, Options.LINEARIZABLE, View.VIEW_UNSPECIFIED)
+                .map(found -> Document.of(found, DeviceSources.of(found)));
     }
 
     /** Reads only the desired settings, linearizably. This costs less than {@link #get}. */

@@ -5,6 +5,7 @@ import holdfast.v1.CacheGrpc;
 import holdfast.v1.CacheOuterClass.WatchRequest;
 import holdfast.v1.ChangesGrpc;
 import holdfast.v1.DevicesGrpc;
+import holdfast.v1.GroupsGrpc;
 import holdfast.v1.MirrorsGrpc;
 import holdfast.v1.RolloutsGrpc;
 import holdfast.v1.TablesGrpc;
@@ -25,6 +26,7 @@ final class NamespaceFiller<Q, R> extends SimpleForwardingClientCall<Q, R> {
             ChangesGrpc.SERVICE_NAME,
             MirrorsGrpc.SERVICE_NAME,
             RolloutsGrpc.SERVICE_NAME,
+            GroupsGrpc.SERVICE_NAME,
             TablesGrpc.SERVICE_NAME);
 
     private static final Metadata.Key<String> NAMESPACE =

@@ -12,6 +12,7 @@ import holdfast.v1.CacheOuterClass.ScanRequest;
 import holdfast.v1.CacheOuterClass.WatchRequest;
 import holdfast.v1.ChangesOuterClass;
 import holdfast.v1.DevicesOuterClass;
+import holdfast.v1.GroupsOuterClass;
 import holdfast.v1.MirrorsOuterClass;
 import holdfast.v1.PlacementGrpc;
 import holdfast.v1.RolloutsOuterClass;
@@ -28,6 +29,7 @@ class NamespaceFillerTest {
                 ChangesOuterClass.getDescriptor(),
                 MirrorsOuterClass.getDescriptor(),
                 RolloutsOuterClass.getDescriptor(),
+                GroupsOuterClass.getDescriptor(),
                 TablesOuterClass.getDescriptor());
         var methods = files.stream()
                 .flatMap(file -> file.getServices().stream())
