@@ -34,6 +34,19 @@ class FleetNode(WebCluster):
         patches = {name: json.dumps(patch) for name, patch in sections.items()}
         self.call("Devices/Update", namespace="fleet", device=device, **patches)
 
+    def apply(self, *groups):
+        """Gives groups their values at once. Returns the names of the rollouts."""
+        given = [{**group, "values": json.dumps(group["values"])} for group in groups]
+        answer = self.call("Groups/Apply", namespace="fleet", groups=given, stages={"canaryPercent": 100})
+        return [each["rollout"]["name"] for each in answer["differences"]]
+
+    def group(self, name):
+        return self.call("Groups/Get", namespace="fleet", name=name)["group"]
+
+    def synced(self, device):
+        """The settings that the device runs after a sync."""
+        return json.loads(self.call("Devices/Sync", namespace="fleet", device=device)["patch"])
+
     def document(self, device):
         return self.call("Devices/Get", namespace="fleet", device=device)["document"]
 

@@ -31,6 +31,7 @@ from tests.integration.process_cluster import eventually
 
 VIEWS = """
     overview devices devices?namespace=fleet&device=sim-10
+    groups groups?namespace=fleet&name=lamps rollouts?namespace=fleet&name=lamps
     rollouts rollouts?namespace=fleet&name=mtu-1400 rollouts?namespace=fleet&name=firmware-2.6.0
     namespaces namespaces?name=sessions keys keys?namespace=default&key=cart/17 jobs
     keys?namespace=sessions&pattern=*17? nodes nodes?id=3 events shards shards?id=2 plans slow users
@@ -51,6 +52,7 @@ def make_busy(cluster: WebCluster) -> None:
     rules = "--canary 10 -n fleet"
     cluster.run(f"rollout start firmware-2.6.0 firmware=2.6.0 --prefix sim-2 --deadline 3s {rules}")
     cluster.run(f"rollout start mtu-1400 net/mtu=1400 --prefix sim-1 --soak 1m --growth 2 {rules}")
+    cluster.run("rollout start lamps tz=UTC log/level=warn --prefix sim- --standing --canary 100% -n fleet")
     cluster.run("""put cart/17 '{"user": "ana", "items": [{"sku": "lamp", "count": 2}]}'""")
     cluster.run("put greeting hello --ttl 1h")
     cluster.run("namespace create shop")

@@ -1,10 +1,10 @@
 """The pages of devices, rollouts, keys, jobs and users, on a real node."""
 
 import base64
+import json
 import random
 import re
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from urllib.error import HTTPError
@@ -24,7 +24,6 @@ from tests.console.browser import check_accessibility, new_page, unlock
 from tests.console.cluster import started
 from tests.console.fleet_node import FleetNode, b64
 from tests.device_names import NAMES
-from tests.integration.command_line import Holdfast
 
 pytestmark = pytest.mark.slow
 
@@ -252,25 +251,42 @@ def test_a_setting_is_changed_by_keyboard_and_stays_exact(page, node):
 
 
 def test_an_own_value_and_an_unset_field_are_given_back_to_the_group(page, node):
-    node.update("member-1", desired={"tz": "own"})
-    node.run(
-        "rollout start member tz=oslo hz=50 dim=1 --prefix member- --standing --canary 100% --wait -n fleet"
-    )
+    """The dialog follows the group, whose change of a covered default leaves the document as it is."""
+    group = {"name": "member", "selection": {"prefix": "member-"}}
+    node.apply(group | {"values": {"tz": "oslo", "hz": 50, "dim": 1, "fan": 1}})
+    node.update("member-1", desired={"tz": "own", "fan": 2})
     node.update("member-1", desired={"hz": None})
     page.goto(node.device_url("member-1"))
-    expect(row(page, "Fields", "dim")).to_contain_text("default of rollout member")
-    expect(row(page, "Fields", "tz")).to_contain_text('in place of the default "oslo" of rollout member')
+    expect(row(page, "Fields", "dim")).to_contain_text("default of group member")
+    expect(row(page, "Fields", "tz")).to_contain_text(
+        re.compile('own value.*in place of the default "oslo" of group member')
+    )
+    expect(row(page, "Fields", "hz")).to_contain_text("unset")
     check_accessibility(page)
 
+    dialog = page.get_by_role("dialog")
     press(page, "Reset tz")
-    press(page, "Unlock for 5 minutes")
+    with held_call(page, "Cache/Scan"):  # so the page does not learn of the change by itself
+        press(page, "Unlock for 5 minutes")
+    node.apply(group | {"values": {"tz": "rome", "hz": 50, "dim": 1, "fan": 1}})
     press(page, "Reset")
-    expect(row(page, "Fields", "tz")).to_contain_text("default of rollout member")
+    expect(dialog).to_contain_text("Nothing was changed")
+    assert node.desired("member-1")["tz"] == "own"
+    press(page, "Show what a reset does now")
+    expect(dialog).to_contain_text('New "rome"')
+    press(page, "Reset")
+    expect(row(page, "Fields", "tz")).to_contain_text("default of group member")
     press(page, "Reset hz")
     press(page, "Reset")
-
     expect(page.get_by_role("button", name="Reset hz")).to_have_count(0)
-    assert node.desired("member-1") == {"tz": "oslo", "hz": 50, "dim": 1}
+
+    press(page, "Reset fan")
+    node.apply(group | {"values": {"tz": "rome", "hz": 50, "dim": 1}})
+    press(page, "Show what a reset does now")
+    expect(dialog).to_contain_text("the device loses this setting")
+    press(page, "Reset")
+    expect(dialog).to_be_hidden()
+    assert node.desired("member-1") == {"tz": "rome", "hz": 50, "dim": 1}
 
 
 def test_a_change_does_not_overwrite_that_of_somebody_else(page, node):
@@ -398,22 +414,92 @@ def test_a_deletion_that_the_browser_sends_twice_succeeds(page, node):
     expect(page.get_by_role("dialog")).to_be_hidden()
 
 
-def test_a_standing_rollout_counts_the_devices_that_have_joined(page, node):
-    """Also while it is paused, and in the list."""
-    node.update("group-1", reported={"level": 1})
-    node.run("rollout start group level=1 --prefix group- --standing --canary 100% --soak 0s -n fleet")
-    page.goto(node.url("rollouts?namespace=fleet&name=group"))
+def test_a_group_is_added_changed_and_deleted_after_a_look_at_the_difference(page, node):
+    """Its text stays text, and its numbers exact. The deletion is a rollout that stands, and is undone."""
+    for device, site in (("hall-1", MARKUP), ("hall-2", MARKUP), ("hall-3", "other")):
+        node.update(device, labels={"the.site": site})
+    values, dialog = {"serial": BIG, MARKUP: MARKUP}, page.get_by_role("dialog")
+    page.goto(node.url("groups?namespace=fleet"))
+    unlock(page)
+    press(page, "Add a group")
+    for label, text in (("Name", "hall"), ("Values", json.dumps(values)), ("Priority", "5")):
+        dialog.get_by_label(label, exact=True).fill(text)
+    dialog.get_by_label("Labels").fill(f"the.site={MARKUP}")
+    press(page, "At once")
+    check_accessibility(page)
+    press(page, "Show the difference")
+    expect(dialog).to_contain_text(re.compile(f"serial: not set → {BIG}.*at once for 2 members"))
+    assert node.synced("hall-1") == {}
+    press(page, "Apply")
+    expect(row(page, "Values", "serial")).to_contain_text(str(BIG))
+    assert (node.synced("hall-1"), node.synced("hall-3")) == (values, {})
+    expect(page.locator(".stat-value")).to_have_text(["2", "5"])
+
+    press(page, "Delete")
+    expect(dialog).to_contain_text(re.compile(f"2 members lose.*serial: {BIG} → removed"))
+    dialog.get_by_role("button", name="Delete").click()
     expect(page.locator(".page-title .badge")).to_have_text("standing")
-    node.update("group-2", reported={"level": 1})
-    expect(page.get_by_text("of 2 devices")).to_be_visible()
-    node.call("Rollouts/Change", namespace="fleet", name="group", action="ACTION_PAUSE")
-    expect(page.locator(".page-title .badge")).to_have_text("paused")
-    assert page.get_by_text("of 2 devices").is_visible()
-    page.goto(node.url("rollouts"))
-    expect(row(page, "Rollouts", "group").locator("[data-label=Devices]")).to_have_text("2")
-    with ThreadPoolExecutor(1) as thread:
-        listed = thread.submit(Holdfast(node.endpoints), "rollout", "status", "-n", "fleet").result()
-    assert re.search(r"^group +paused +\d+ +2 ", listed.out, re.MULTILINE)
+    expect(page.locator(".page-header").get_by_role("button")).to_have_text(["Undo"])
+    assert node.desired("hall-1") == {}
+    press(page, "Undo")
+    dialog.get_by_role("button", name="Undo").click()
+    expect(dialog).to_be_hidden()
+    page.get_by_role("link", name="hall", exact=True).click()
+
+    press(page, "Change")
+    dialog.get_by_label("Values").fill('{"serial": 1}')
+    press(page, "Show the difference")
+    expect(dialog).to_contain_text(re.compile(f"serial: {BIG} → 1.*1% of 2 members"))
+    node.apply(node.group("hall") | {"values": values | {"theirs": 7}})
+    press(page, "Apply")
+    expect(dialog).to_contain_text(re.compile("Nothing was changed.*changed meanwhile"))
+    press(page, "Cancel")
+    press(page, "Show the difference")
+    expect(dialog).to_contain_text(re.compile("would overwrite.*theirs: 7 → removed"))
+    press(page, "Apply")
+    expect(row(page, "Candidates", "rollout")).to_contain_text("serial = 1")
+    assert json.loads(node.group("hall")["values"]) == values | {"theirs": 7}
+    expect(page.locator("main img")).to_have_count(0)
+    check_accessibility(page)
+    page.get_by_role("link", name="Show the members").click()
+    expect(page.get_by_role("table", name="Devices").get_by_role("link")).to_have_count(2)
+    page.go_back()
+    row(page, "Candidates", "rollout").get_by_role("link").click()
+    press(page, "Abort")
+    dialog.get_by_role("button", name="Abort").click()
+    expect(page.locator(".page-title .badge")).to_have_text("aborted")
+
+
+def test_a_change_that_stands_shows_its_rewriting_and_has_no_abort(page, node):
+    for number in range(3):
+        node.update(f"slow-{number}", reported={"level": 0})
+    node.run("rollout start slow level=1 --prefix slow- --standing --canary 100% --rate 0.001 -n fleet")
+    page.goto(node.url("rollouts?namespace=fleet&name=slow"))
+    expect(page.get_by_text(re.compile("[01] of 3 rewritten"))).to_be_visible()
+    expect(page.locator(".page-header").get_by_role("button")).to_have_text(["Pause", "Undo"])
+    check_accessibility(page)
+    node.run("rollout pause slow -n fleet")
+
+
+def test_a_withheld_default_is_shown_with_its_reason(page, node):
+    """The group is one of many, which the list shows in parts."""
+    node.run("namespace create many --noevict --replicas 1")
+    groups = [{"name": f"g{n}", "selection": {"prefix": f"{n}/"}, "values": '{"fan": 1}'} for n in range(60)]
+    node.call("Groups/Apply", namespace="many", groups=groups)
+    node.call("Devices/SetSchema", namespace="many", schema='{"maxProperties": 1}')
+    node.call("Devices/Update", namespace="many", device="59/full", desired='{"own": 1}')
+    page.goto(node.url("groups?namespace=many"))
+    expect(page.locator(".table-footer")).to_contain_text("50 of 60")
+    check_accessibility(page)
+    page.get_by_label("Name, prefix or label").fill("59/")
+    expect(page.get_by_role("table", name="Groups").get_by_role("link")).to_have_text(["g59"])
+    page.get_by_role("link", name="g59").click()
+    expect(row(page, "Default problems", "59/full")).to_contain_text("schema")
+    page.get_by_role("link", name="Search among them").click()
+    expect(page.get_by_label("Default problems")).to_be_checked()
+    page.get_by_role("link", name="59/full").click()
+    expect(row(page, "Fields", "fan")).to_contain_text(re.compile("1 of group g59 is withheld: .*schema"))
+    expect(page.get_by_role("button", name="Reset fan")).to_have_count(0)
 
 
 def test_a_namespace_that_takes_no_writes_offers_no_change(page, node):
@@ -431,14 +517,16 @@ def test_a_namespace_that_takes_no_writes_offers_no_change(page, node):
     expect(page.get_by_role("button", name=re.compile("Change|Delete"))).to_have_count(0)
 
 
-def test_only_three_methods_change_something_and_all_need_the_unlock():
+def test_only_five_methods_change_something_and_all_need_the_unlock():
     """`change` checks the lock."""
     files = (Path(holdfast_node.__file__).parent / "console").rglob("*.js")
     source = "".join(file.read_text() for file in files if file.parent.name != "vendor")
     named = re.findall(r"""(\w*)\(?["`]([A-Z][a-z]+/[A-Z]\w+)""", source)
     reads = re.compile("/(Get|List|Find|Count|Scan|History|Survey|Explain|WhoAmI)")
     changes = {(function, method) for function, method in named if not reads.search(method)}
-    assert changes == {("change", "Devices/Update"), ("change", "Rollouts/Change"), ("change", "Cache/Txn")}
+    of_groups = {(how, f"Groups/{method}") for how in ("change", "dryRun") for method in ("Apply", "Delete")}
+    others = {("change", method) for method in ("Devices/Update", "Rollouts/Change", "Cache/Txn")}
+    assert changes == of_groups | others
 
 
 def test_polls_are_neither_hits_nor_misses(page, node):

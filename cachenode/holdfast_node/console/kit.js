@@ -1,5 +1,5 @@
 // Everything that a page may use.
-export { ApiError, call, change, randomId } from "./core/api.js";
+export { ApiError, call, change, randomId, refused } from "./core/api.js";
 export { base64Of, bytesOf, decode, textOf } from "./core/bytes.js";
 export * as format from "./core/format.js";
 export * from "./core/html.js";

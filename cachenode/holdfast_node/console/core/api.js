@@ -36,6 +36,9 @@ export class ApiError extends Error {
   }
 }
 
+/** The error of a change that was not sent. */
+export const refused = (code, message) => new ApiError(code, message, { outcome: "OUTCOME_REFUSED" });
+
 const unreachable = () => new ApiError("unreachable", `The node at ${location.host} does not answer.`);
 
 async function errorOf(response) {

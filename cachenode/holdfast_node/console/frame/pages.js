@@ -1,6 +1,7 @@
 // The pages, as the navigation lists them. `name` is the page's part of the address, and the name of its icon.
 import { DevicesPage } from "../pages/devices.js";
 import { EventsPage } from "../pages/events.js";
+import { GroupsPage } from "../pages/groups.js";
 import { JobsPage } from "../pages/jobs.js";
 import { KeysPage } from "../pages/keys.js";
 import { NamespacesPage } from "../pages/namespaces.js";
@@ -18,6 +19,7 @@ export const SECTIONS = [
     label: "Fleet",
     pages: [
       { name: "devices", label: "Devices", component: DevicesPage },
+      { name: "groups", label: "Groups", component: GroupsPage },
       { name: "rollouts", label: "Rollouts", component: RolloutsPage },
     ],
   },

@@ -46,13 +46,13 @@ const CONNECTIONS = [
 ];
 
 /**
- * A filter has the parameters of the address: `prefix`, `where` (a condition a line), `silent`, `connection` and
- * `differs`.
+ * A filter has the parameters of the address: `prefix`, `where` (a condition a line), `silent`, `connection`,
+ * `differs` and `problems`.
  */
 const conditionsOf = (filter) => filter.where.split("\n").filter((line) => line.trim());
 
 const isOnlyByName = (filter) =>
-  conditionsOf(filter).length === 0 && !filter.silent && !filter.connection && !filter.differs;
+  conditionsOf(filter).length === 0 && !filter.silent && !filter.connection && !filter.differs && !filter.problems;
 
 function Search({ filter, onSearch, children }) {
   const [draft, setDraft] = useState(filter);
@@ -82,6 +82,8 @@ function Search({ filter, onSearch, children }) {
         onChange=${(connection) => search({ connection })} />
       <${Checkbox} label="Not in sync" checked=${Boolean(draft.differs)}
         onChange=${(isOn) => search({ differs: isOn ? "yes" : "" })} />
+      <${Checkbox} label="Default problems" checked=${Boolean(draft.problems)}
+        onChange=${(isOn) => search({ problems: isOn ? "yes" : "" })} />
       ${children}
     </div>
   <//><//>`;
@@ -178,6 +180,7 @@ function Fleet({ namespace, filter }) {
     prefix: filter.prefix,
     where: conditionsOf(filter).concat(filter.connection ? `connection/${filter.connection}` : []),
     differs: Boolean(filter.differs),
+    defaultProblems: Boolean(filter.problems),
     silentMs: filter.silent || "0",
   };
   const search = (changed) => {
@@ -215,8 +218,8 @@ export function DevicesPage({ params }) {
     <${Command} words="namespace create fleet --hashed --noevict" />
   <//>`;
   const fleet = ({ namespace, prefix }) => {
-    const { where = "", differs = "", silent = "", connection = "" } = params;
-    const filter = { prefix, where, differs, silent, connection };
+    const { where = "", differs = "", problems = "", silent = "", connection = "" } = params;
+    const filter = { prefix, where, differs, problems, silent, connection };
     return html`<${Fleet} key=${namespace} namespace=${namespace} filter=${filter} />`;
   };
   const fits = (namespace) => namespace.eviction === "EVICTION_NOEVICT";

@@ -76,7 +76,7 @@ export function UnlockDialog({ onUnlocked, onClose }) {
   return html`<${Dialog} title="Unlock changes?" onClose=${onClose}>
     <div class="stack">
       <p>
-        ${`For ${UNLOCK_MINUTES} minutes, this tab can change keys and the settings of devices, and steer rollouts, `}
+        ${`For ${UNLOCK_MINUTES} minutes, this tab can change keys, groups and the settings of devices, and steer rollouts, `}
         as far as your permissions allow. Then it is read-only again.
       </p>
       <div class="dialog-buttons">

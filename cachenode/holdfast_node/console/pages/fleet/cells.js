@@ -18,6 +18,13 @@ export function RolloutName({ namespace, name }) {
   return html`rollout ${mayOpen ? html`<a class="in-text" href=${href("rollouts", { namespace, name })}>${text}</a>` : text}`;
 }
 
+/** "group NAME", with a link for those who may open it. */
+export function GroupName({ namespace, name }) {
+  const text = html`<${Text} value=${name} />`;
+  const mayOpen = administers(useSession().identity, namespace);
+  return html`group ${mayOpen ? html`<a class="in-text" href=${href("groups", { namespace, name })}>${text}</a>` : text}`;
+}
+
 /** A JSON Pointer as the command line writes it. */
 export const Path = ({ pointer }) => html`<${Text} mono value=${pointer.slice(1)} />`;
 

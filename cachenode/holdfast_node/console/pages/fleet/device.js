@@ -102,12 +102,15 @@ function Missing({ namespace, device }) {
   <//><//>`;
 }
 
+/** A bridge can end, and a group can change a default that does not apply, without a write to the document. */
+const changesWithoutKey = ({ document }) => document?.connection || document?.defaults?.some((each) => !each.applies);
+
 export function Device({ namespace, device }) {
   const { identity } = useSession();
   // The document is stored under the device's name. A device's own credential may not look at that key, so it never
   // gets as far as Get, which would count as its fetch.
   const load = (signal) => call("Devices/Get", { namespace, device }, { signal });
-  const query = useStored(namespace, device, load, (content) => content.document?.connection);
+  const query = useStored(namespace, device, load, changesWithoutKey);
   const [editing, setEditing] = useState(null);
   const [ownChanges, setOwnChanges] = useState(0);
   const changed = () => {
@@ -134,7 +137,7 @@ export function Device({ namespace, device }) {
     <${Loaded} query=${query}>${content}<//>
     ${
       editing &&
-      html`<${editing.groupDefault ? ResetDialog : SettingDialog} namespace=${namespace} device=${device} found=${found} ...${editing}
+      html`<${editing.isReset ? ResetDialog : SettingDialog} namespace=${namespace} device=${device} found=${found} ...${editing}
         onChanged=${changed} onClose=${() => setEditing(null)} />`
     }
   <//>`;

@@ -8,13 +8,14 @@ import {
   Empty,
   format,
   html,
+  Message,
   plain,
   Table,
   Text,
   Time,
   useState,
 } from "../../kit.js";
-import { Path, RolloutName, Value } from "./cells.js";
+import { GroupName, Path, RolloutName, Value } from "./cells.js";
 import { fieldsOf, indented } from "./json.js";
 import { typeInWords } from "./values.js";
 
@@ -29,7 +30,7 @@ function stampedFields(section) {
   );
 }
 
-/** The settings and the defaults that were unset, and then what is only reported. */
+/** The settings and the defaults that do not apply, and then what is only reported. */
 function rowsOf(found) {
   const [desired, reported] = [found.desired, found.reported].map(stampedFields);
   const delta = fieldsOf(found.delta);
@@ -44,6 +45,8 @@ function rowsOf(found) {
     differs: delta.has(pointer),
     rollout: found.rollouts?.[pointer],
     groupDefault: defaults.get(pointer),
+    isFallback: found.fallbacks?.includes(pointer),
+    isUnset: found.unset?.some((each) => `${pointer}/`.startsWith(`${each}/`)),
   }));
 }
 
@@ -64,10 +67,28 @@ function Stamped({ field, absent, children }) {
     ${field?.timeMs > 0 && html` <span class="since muted small"><${Time} ms=${field.timeMs} />${children}</span>`}`;
 }
 
-function Covered({ namespace, groupDefault: { value, rollout } }) {
-  return html`<div class="muted small">
-    in place of the default <${Value} json=${value} /> of <${RolloutName} namespace=${namespace} name=${rollout} />
-  </div>`;
+/** Who has decided a desired value. */
+function Source({ namespace, row: { groupDefault, rollout, isFallback } }) {
+  if (groupDefault?.applies) return html`default of <${GroupName} namespace=${namespace} name=${groupDefault.group} />`;
+  if (isFallback) return "fallback to what it had reported";
+  return rollout ? html`by <${RolloutName} namespace=${namespace} name=${rollout} />` : "own value";
+}
+
+/** Whether the device has decided against its group's default, so that a reset changes something. */
+const isCovered = ({ groupDefault, desired, isFallback, isUnset }) =>
+  groupDefault && !groupDefault.applies && (!groupDefault.problem || isUnset || (desired && !isFallback));
+
+/** Says why a default does not apply, or why it applies although no rule gives it. */
+function DefaultRemark({ namespace, row }) {
+  const { value, group, applies, problem } = row.groupDefault;
+  const named = html`the default <${Value} json=${value} /> of <${GroupName} namespace=${namespace} name=${group} />`;
+  return html`
+    ${isCovered(row) && html`<div class="muted small">in place of ${named}</div>`}
+    ${
+      problem &&
+      html`<div class="small toned tone-warn">${!applies && html`${named} is withheld: `}<${Message} value=${problem} /></div>`
+    }
+  `;
 }
 
 function Document({ found, onClose }) {
@@ -80,26 +101,27 @@ function Document({ found, onClose }) {
   <//>`;
 }
 
-/** `edit({pointer?, groupDefault?})` opens a dialog. It is false if the user may not write. */
+/** `edit({pointer?, isReset?})` opens a dialog. It is false if the user may not write. */
 export function Fields({ namespace, found, edit }) {
   const [isRaw, setRaw] = useState(false);
-  const setting = ({ desired, rollout, groupDefault }) =>
-    html`<${Stamped} field=${desired} absent="not set">
-      ${rollout && html`, ${groupDefault?.applies ? "default of" : "by"} <${RolloutName} namespace=${namespace} name=${rollout} />`}
+  const setting = (row) =>
+    html`<${Stamped} field=${row.desired} absent=${row.isUnset ? "unset" : "not set"}>
+      , <${Source} namespace=${namespace} row=${row} />
     <//>
-    ${groupDefault && !groupDefault.applies && html`<${Covered} namespace=${namespace} groupDefault=${groupDefault} />`}`;
+    ${row.groupDefault && html`<${DefaultRemark} namespace=${namespace} row=${row} />`}`;
   const agreement = (row) =>
     row.differs
       ? html`<${Badge} tone="warn">differs<//> <span class="why muted small">${whyItDiffers(row, found.heardMs)}</span>`
       : found.unconfirmed?.includes(row.pointer)
         ? html`<${Badge} tone="warn">unconfirmed<//>`
         : row.desired && html`<${Badge} tone="ok">in sync<//>`;
-  const button = ({ pointer, desired, groupDefault }) => {
+  const button = (row) => {
+    const { pointer, desired } = row;
     const verb = desired ? "Change" : "Set";
     const reset = html`<${ChangeButton} kind="quiet" icon="undo" label="Reset ${plain(pointer.slice(1))}"
-      onClick=${() => edit({ pointer, groupDefault })}>Reset<//>`;
+      onClick=${() => edit({ pointer, isReset: true })}>Reset<//>`;
     return html`<div class="row-action">
-      ${groupDefault && !groupDefault.applies && reset}
+      ${isCovered(row) && reset}
       <${ChangeButton} kind="quiet" icon="edit" label="${verb} ${plain(pointer.slice(1))}"
         onClick=${() => edit({ pointer })}>${verb}<//>
     </div>`;

@@ -43,11 +43,10 @@ const namesOf = (pointer) =>
     .slice(1)
     .map((name) => name.replaceAll("~1", "/").replaceAll("~0", "~"));
 
+export const pointerTo = (names) => names.map((name) => `/${escaped(name)}`).join("");
+
 /** The JSON Pointer of a path that somebody has typed, where a tilde may stand for itself. */
-export const pointerOf = (path) =>
-  namesOf(`/${path.replace(/^\//, "")}`)
-    .map((name) => `/${escaped(name)}`)
-    .join("");
+export const pointerOf = (path) => pointerTo(namesOf(`/${path.replace(/^\//, "")}`));
 
 /** Whether two JSON Pointers are equal, or one leads into the other. */
 export const overlaps = (one, other) => `${one}/`.startsWith(`${other}/`) || `${other}/`.startsWith(`${one}/`);

@@ -35,6 +35,7 @@ export function Preview({ desired, found, pointer, json }) {
   const replaced = [...desired].filter(([each]) => overlaps(each, pointer));
   const doubt = doubtOf({ desired, reported: fieldsOf(found?.reported?.json), replaced, pointer, json });
   const [, rollout] = Object.entries(found?.rollouts ?? {}).find(([each]) => overlaps(each, pointer)) ?? [];
+  const inherited = found?.defaults?.find((each) => each.applies && overlaps(each.path, pointer));
   const line = (label, path, value) =>
     html`<p><span class="preview-label muted">${label}</span> <${Path} pointer=${path} /> = <${Value} json=${value} /></p>`;
   return html`
@@ -46,7 +47,14 @@ export function Preview({ desired, found, pointer, json }) {
     ${desired.get(pointer) === json && html`<p class="muted">Saving the same value sends it to the device again.</p>`}
     ${doubt && html`<${Notice} tone="warn">${doubt}<//>`}
     ${
+      inherited &&
+      html`<${Notice}>
+        This is a default of the group <${Text} value=${inherited.group} />. Once you save, the device no longer follows it.
+      <//>`
+    }
+    ${
       rollout &&
+      !inherited &&
       html`<${Notice}>
         The rollout <${Text} value=${rollout} /> has set this. Once you save, neither its abort nor its undo changes it.
       <//>`

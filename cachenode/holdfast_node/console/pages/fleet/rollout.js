@@ -17,6 +17,7 @@ import {
   Message,
   Notice,
   Page,
+  Progress,
   plain,
   Select,
   Sentence,
@@ -30,7 +31,7 @@ import {
   useRef,
   useState,
 } from "../../kit.js";
-import { DeviceLink, Path, Value } from "./cells.js";
+import { DeviceLink, GroupName, Path, Value } from "./cells.js";
 import { fieldsOf } from "./json.js";
 import { Scanned, useScan } from "./scan.js";
 
@@ -43,7 +44,7 @@ const SERIES = [
   { label: "Good", field: "good", tone: "ok" },
   { label: "Bad", field: "bad", tone: "bad" },
 ];
-const ACTIVE_STATES = ["running", "paused", "standing", "aborting", "undoing"];
+const ACTIVE_STATES = ["running", "paused", "aborting", "undoing"];
 const UNDO_STATES = ["undoing", "undone"];
 const STATE_TONES = {
   running: "info",
@@ -56,19 +57,27 @@ const STATE_TONES = {
 };
 // In the order of the bar.
 const VERDICT_TONES = { good: "ok", bad: "bad", unknown: "info", overridden: "6", waiting: "neutral" };
+// For the change of a group, `groupEffect` takes the place of `effect`, and `standingEffect` that of both once it stands.
 const ACTIONS = [
   {
     name: "Pause",
     icon: "pause",
-    states: ["running", "standing"],
+    states: ["running"],
     effect: "No further devices are written or judged. Those that were written still fetch the change.",
+    standingEffect: "No further members are rewritten. Each still gets the change when it syncs or is written.",
   },
-  { name: "Resume", icon: "play", states: ["paused"], effect: "Further devices get the change." },
+  {
+    name: "Resume",
+    icon: "play",
+    states: ["paused"],
+    effect: "Further devices get the change.",
+    standingEffect: "Further members are rewritten.",
+  },
   {
     name: "Abort",
     icon: "stop",
     kind: "danger",
-    states: ["running", "standing", "paused"],
+    states: ["running", "paused"],
     effect: "It ends for good. Devices that have fetched the change keep it. The others never get it.",
   },
   {
@@ -79,8 +88,17 @@ const ACTIONS = [
     effect:
       "It ends for good, and each device that it has changed gets its own earlier values, without stages. " +
       "A setting that was changed again since then stays.",
+    groupEffect:
+      "The group loses this change at once, without stages, and its members with it. " +
+      "Their own values stay, and so do the group's later changes.",
   },
 ];
+
+/** An abort leaves a change that stands as it is. */
+const isOffered = (action, { state, stands }) => action.states.includes(state) && !(stands && action.name === "Abort");
+
+const effectOf = (action, { plan, stands }) =>
+  (stands && action.standingEffect) || (plan.standing && action.groupEffect) || action.effect;
 
 const keptOf = (rollout) => format.number(rollout.counts?.kept);
 
@@ -91,7 +109,18 @@ export function State({ rollout }) {
     ${kept > 0 && html` <${Badge} tone="bad">${format.count(kept)} kept<//>`}`;
 }
 
+/** How many members of a group have a change that stands in their documents. */
+function Rewritten({ rollout }) {
+  const { all } = figuresOf(rollout);
+  const done = all - format.number(rollout.counts?.waiting);
+  if (all === 0) return html`<span class="muted">No members to rewrite</span>`;
+  return html`<${Progress} label="Members rewritten" value=${done} max=${all} tone=${done < all ? "info" : "ok"}>
+    ${format.count(done)} of ${format.count(all)} rewritten
+  <//>`;
+}
+
 export function Outcomes({ rollout, legend }) {
+  if (rollout.stands) return html`<${Rewritten} rollout=${rollout} />`;
   const figures = figuresOf(rollout);
   const parts = Object.entries(VERDICT_TONES)
     .map(([verdict, tone]) => ({ label: format.capitalized(verdict), tone, value: figures[verdict] }))
@@ -108,35 +137,32 @@ function Steering({ rollout, onChanged }) {
   };
   // Another tab, the worker, or an attempt whose answer was lost may have changed it while the dialog is open.
   const isReplaced = asked?.createdMs !== rollout.createdMs;
-  const isOutdated = isReplaced || !asked.states.includes(state);
-  const news = isReplaced ? "Another rollout has this name now" : `It is ${plain(state)} now`;
+  const isOutdated = isReplaced || !isOffered(asked, rollout);
+  const progress = rollout.stands && state === "running" ? "Its change stands now" : `It is ${plain(state)} now`;
+  const news = isReplaced ? "Another rollout has this name now" : progress;
   // Without keys, Resume takes the place of Pause and keeps its focus.
   const button = (action) =>
     html`<${ChangeButton} icon=${action.icon} onClick=${() => setAsked({ ...action, createdMs: rollout.createdMs })}>${action.name}<//>`;
   return html`
-    ${ACTIONS.filter((action) => action.states.includes(state)).map(button)}
+    ${ACTIONS.filter((action) => isOffered(action, rollout)).map(button)}
     ${
       asked &&
       html`<${Confirm} title="${asked.name} ${plain(name)}?" action=${asked.name} kind=${asked.kind}
         disabled=${isOutdated} onConfirm=${confirm} onClose=${() => setAsked(null)}>
-        <p>${asked.effect}</p>
+        <p>${effectOf(asked, rollout)}</p>
         ${isOutdated && html`<${Notice} tone="warn" title=${news} />`}
       <//>`
     }
   `;
 }
 
-export function figuresOf({ counts = {}, verdicts = {}, limit, total, plan, state }) {
-  const count = (...outcomes) => format.sum(outcomes, (outcome) => counts[outcome]);
+export function figuresOf({ counts = {}, verdicts = {}, limit, total }) {
   // `total` is that of the start. Devices come and go, so the outcomes are added up, as the command line does.
-  const all = count(...Object.keys(counts));
-  const members = all - count("left", "undone", "reverting", "kept", "deleted");
-  const devices = plan.standing && ["standing", "paused"].includes(state) ? members : all;
+  const all = format.sum(Object.values(counts));
   const isLastStage = format.number(limit) >= format.number(total);
   return {
     all,
-    devices,
-    allowed: isLastStage ? devices : format.number(limit),
+    allowed: isLastStage ? all : format.number(limit),
     ...Object.fromEntries(Object.keys(VERDICT_TONES).map((verdict) => [verdict, format.number(verdicts[verdict])])),
   };
 }
@@ -151,7 +177,7 @@ function Kept({ rollout }) {
 /** The steps of the line "Allowed" are the stages. */
 function Spread({ query }) {
   const { rollout } = query.data;
-  const { devices, allowed, good, bad, unknown } = figuresOf(rollout);
+  const { all, allowed, good, bad, unknown } = figuresOf(rollout);
   const points = useHistory(query, (answer) => figuresOf(answer.rollout));
   // The chart stays when the rollout ends, to show how it did.
   const wasActive = useRef(false);
@@ -162,14 +188,9 @@ function Spread({ query }) {
   const isUndo = UNDO_STATES.includes(rollout.state);
   const limit = !isUndo && `aborts above ${rollout.plan.maxFailuresPercent}%`;
   return html`
-    ${rollout.problem && html`<${Notice} tone="warn" title="It makes no progress"><${Sentence} value=${rollout.problem} /><//>`}
     <${Stats}>
-      ${
-        rollout.state === "standing"
-          ? html`<${Stat} label="Devices" value=${format.count(devices)} hint="in the group now" />`
-          : !isUndo && html`<${Stat} label="Stage" value=${format.count(rollout.stage)} hint=${stage} />`
-      }
-      <${Stat} label="Good" value=${format.count(good)} hint="of ${format.plural(devices, "device")}" />
+      ${!isUndo && html`<${Stat} label="Stage" value=${format.count(rollout.stage)} hint=${stage} />`}
+      <${Stat} label="Good" value=${format.count(good)} hint="of ${format.plural(all, "device")}" />
       <${Stat} label="Unknown" value=${format.count(unknown)} hint=${isActive ? "not judged yet" : "when it ended"} />
       <${Stat} label="Bad" value=${format.count(bad)} tone=${bad > 0 && "bad"} hint=${isActive ? limit : "when it ended"} />
     <//>
@@ -180,38 +201,53 @@ function Spread({ query }) {
   `;
 }
 
-function selectionOf({ prefix, labels = {}, where = [], differs, silentMs } = {}) {
+function Standing({ rollout }) {
+  const description =
+    rollout.state === "standing"
+      ? "The rollout has ended. The group keeps its change, also for devices that join later."
+      : "Every member gets it when it syncs. Those who only read a member see it once that is rewritten.";
+  return html`<${Card} title="The change stands" description=${description}><${Rewritten} rollout=${rollout} /><//>`;
+}
+
+function selectionOf({ prefix, labels = {}, where = [], differs, silentMs, defaultProblems } = {}) {
   const parts = [
     prefix && `name begins with ${prefix}`,
     ...Object.entries(labels).map(([name, value]) => `label ${name}=${value}`),
     ...where,
     differs && "differs",
+    defaultProblems && "default problems",
     silentMs && `silent for ${format.duration(silentMs)}`,
   ].filter(Boolean);
   return parts.map((part) => html`, <${Text} value=${part} />`);
 }
 
-function Plan({ rollout: { plan, total } }) {
+function Plan({ rollout: { namespace, plan, total } }) {
   const setting = ([pointer, json]) =>
     html`<p><${Path} pointer=${pointer} /> = <${Value} json=${json} absent="removed" /></p>`;
-  const facts = [
-    ["Selection", [format.plural(total, "device"), " at the start", selectionOf(plan.selection)]],
+  const stages = [
     ["Canary", plan.canaryDevices ? format.plural(plan.canaryDevices, "device") : `${plan.canaryPercent}%`],
     ["Growth", `${plan.growth} times a stage`],
-    ["Rate", `${plan.rate >= 1 ? format.count(plan.rate) : plan.rate} devices/s`],
     ["Aborts above", `${plan.maxFailuresPercent}% bad`],
     ["Deadline", format.duration(plan.deadlineMs)],
     ["Soak time", `${format.duration(plan.soakMs)}${plan.heardAgain ? ", then heard again" : ""}`],
   ];
-  return html`<${Card} title=${plan.standing ? "Defaults of the group" : "Change"}>
-    <div class="preview">${[...fieldsOf(plan.desired)].map(setting)}</div>
+  const facts = [
+    ["Selection", [format.plural(total, "device"), " at the start", selectionOf(plan.selection)]],
+    plan.priority !== undefined && ["Priority", String(plan.priority)],
+    ["Rate", `${plan.rate >= 1 ? format.count(plan.rate) : plan.rate} devices/s`],
+    ...(plan.standing && plan.canaryPercent === 100 ? [["Stages", "none"]] : stages),
+  ];
+  const fields = [...fieldsOf(plan.desired)];
+  const group = plan.group ? html`<${GroupName} namespace=${namespace} name=${plan.group} />` : "a group";
+  return html`<${Card} title="Change" description=${plan.standing && html`Of the values of ${group}.`}>
+    ${fields.length > 0 && html`<div class="preview">${fields.map(setting)}</div>`}
     <${Facts} items=${facts} />
   <//>`;
 }
 
 function Surveyed({ rollout: { namespace, name, state, counts }, verdict, patienceMs }) {
-  // Only devices that were written have the other verdicts, unless some were refused or have left a group.
-  const onlyMarked = !["waiting", "overridden"].includes(verdict) && !counts?.refused && !counts?.left;
+  // Only devices that were written have the other verdicts, unless some were refused.
+  const onlyMarked = !["waiting", "overridden"].includes(verdict) && !counts?.refused;
   const load = async (page, signal) => {
     const request = { namespace, name, outcomes: [verdict], onlyMarked, page, limit: 50 };
     const answer = await call("Rollouts/Survey", request, { signal });
@@ -263,9 +299,10 @@ export function Rollout({ namespace, name }) {
         ${canUndo && " The devices that have fetched the change keep it until you undo it."}
       <//>`
     }
-    <${Spread} query=${query} />
+    ${rollout.problem && html`<${Notice} tone="warn" title="It makes no progress"><${Sentence} value=${rollout.problem} /><//>`}
+    ${rollout.stands ? html`<${Standing} rollout=${rollout} />` : html`<${Spread} query=${query} />`}
     <${Plan} rollout=${rollout} />
-    <${Devices} rollout=${rollout} />
+    ${!rollout.stands && html`<${Devices} rollout=${rollout} />`}
   `;
   return html`<${Page} title=${html`<${Text} value=${name} />`} parent=${{ label: "Rollouts", href: href("rollouts") }}
     badge=${rollout && html`<${State} rollout=${rollout} />`}

@@ -3,12 +3,14 @@ import {
   ApiError,
   Choice,
   Confirm,
+  call,
   change,
   Field,
   html,
   Message,
   Notice,
   randomId,
+  refused,
   Text,
   useRef,
   useState,
@@ -30,11 +32,10 @@ const BOOLEANS = ["true", "false"].map((value) => ({ value, label: value }));
 
 /** A revision of 0 also fits a device that does not exist, and the update would create it again. */
 async function checkExists({ namespace, device }) {
-  const refusal = (code, message) => new ApiError(code, message, { outcome: "OUTCOME_REFUSED" });
   const { item } = await peek(namespace, device, undefined, { keysOnly: true }).catch((error) => {
-    throw refusal(error.code, error.message);
+    throw refused(error.code, error.message);
   });
-  if (!item) throw refusal("not_found", "There is no such device any more.");
+  if (!item) throw refused("not_found", "There is no such device any more.");
 }
 
 /** Returns a function that sends an update. After an unknown outcome it retries the request with the same id. */
@@ -148,13 +149,28 @@ export function SettingDialog({ namespace, device, found, pointer: given, onChan
   <//>`;
 }
 
-/** Gives a field back to the group whose default is `groupDefault`. */
-export function ResetDialog({ namespace, device, found, pointer, groupDefault, onChanged, onClose }) {
-  const [seen] = useState(found?.desired);
+const defaultAt = (found, pointer) => found?.defaults?.find((each) => each.path === pointer);
+const isSameDefault = (one, other) => one?.value === other?.value && one?.group === other?.group;
+
+/** A group's change of a default that does not apply leaves the revision as it is, so no condition would notice it. */
+async function checkDefault({ namespace, device, pointer, seen }) {
+  const { document } = await call("Devices/Get", { namespace, device }).catch((error) => {
+    throw refused(error.code, error.message);
+  });
+  if (document && !isSameDefault(defaultAt(document, pointer), seen)) {
+    throw refused("aborted", "The default was changed after you had opened this dialog.");
+  }
+}
+
+/** Gives a field back to the device's groups. `found` is the live document. */
+export function ResetDialog({ namespace, device, found, pointer, onChanged, onClose }) {
+  const [seen, setSeen] = useState(found);
   const update = useUpdate();
+  const groupDefault = defaultAt(seen, pointer);
   const reset = async () => {
     try {
-      await update({ namespace, device, resetPaths: [pointer], ifRevision: seen?.revision ?? "0" });
+      await checkDefault({ namespace, device, pointer, seen: groupDefault });
+      await update({ namespace, device, resetPaths: [pointer], ifRevision: seen.desired?.revision ?? "0" });
     } catch (error) {
       if (error.isOutcomeUnknown || error.reason !== "CONDITION_FAILED") throw error;
       throw new ApiError(error.code, "The settings were changed after you had opened this dialog.", error.detail);
@@ -162,13 +178,24 @@ export function ResetDialog({ namespace, device, found, pointer, groupDefault, o
       onChanged();
     }
   };
-  return html`<${Confirm} title="Reset a setting" action="Reset" kind="primary" disabled=${!found}
-    onConfirm=${reset} onClose=${onClose}>
+  const hasOtherDefault = found && !isSameDefault(defaultAt(found, pointer), groupDefault);
+  const isOutdated = hasOtherDefault || (found && found.desired?.revision !== seen.desired?.revision);
+  const effect = groupDefault
+    ? html`The device follows the default of the group <${Text} value=${groupDefault.group} /> again.`
+    : "No group of the device has a default for it now, so the device loses this setting.";
+  return html`<${Confirm} title="Reset a setting" action="Reset" kind=${groupDefault ? "primary" : "danger"}
+    disabled=${!found || hasOtherDefault} onConfirm=${reset} onClose=${onClose}>
     <p class="muted"><${Path} pointer=${pointer} /> of <${Text} value=${device} /></p>
     <div class="preview">
-      <p><span class="preview-label muted">Now</span> <${Value} json=${fieldsOf(seen?.json).get(pointer)} /></p>
-      <p><span class="preview-label muted">New</span> <${Value} json=${groupDefault.value} /></p>
+      <p><span class="preview-label muted">Now</span> <${Value} json=${fieldsOf(seen.desired?.json).get(pointer)} /></p>
+      <p><span class="preview-label muted">New</span> <${Value} json=${groupDefault?.value} /></p>
     </div>
-    <p>The device follows the default of the rollout <${Text} value=${groupDefault.rollout} /> again.</p>
+    <p>${effect}</p>
+    ${
+      isOutdated &&
+      html`<${Notice} tone="warn" title="The ${hasOtherDefault ? "default has" : "settings have"} changed meanwhile">
+        <button type="button" class="link" onClick=${() => setSeen(found)}>Show what a reset does now</button>
+      <//>`
+    }
   <//>`;
 }

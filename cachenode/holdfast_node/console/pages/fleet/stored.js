@@ -38,7 +38,7 @@ export function useStored(namespace, key, load, ages = () => false) {
   };
   const query = usePoll(look, [namespace, key], { everyMs: LOOK_MS });
   const refresh = () => {
-    kept.current.pausedUntil = 0;
+    Object.assign(kept.current, { pausedUntil: 0, validUntil: 0 });
     query.refresh();
   };
   return { ...query, refresh };

@@ -36,7 +36,7 @@ const KEYS_PER_SHARD = 100;
 const LOOK_MS = 2000;
 const COUNT_TIMEOUT_MS = 60_000;
 const FIRMWARE = "reported/firmware";
-const ENDED = new Set(["done", "aborted", "undone"]);
+const ENDED = new Set(["done", "standing", "aborted", "undone"]);
 
 const weightOf = ({ keys, shards }) => format.number(keys) + KEYS_PER_SHARD * format.number(shards);
 
