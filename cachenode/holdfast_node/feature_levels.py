@@ -24,6 +24,7 @@ FEATURES: Final = {
         "new namespaces without a policy, and `default` with clock or adaptive, evict only keys with a TTL",
         "a touch needs a TTL, an increment an amount, and a range delete a bound or `all_keys`",
         "a put cannot destroy a device's document, and a rollout for all devices needs `all_devices`",
+        "groups are rules of their namespace, and standing rollouts become groups",
     ),
 }
 """The features that each level above the floor adds, as `holdfast cluster upgrade` lists them."""

@@ -72,6 +72,9 @@ def _without_values(method: str, request: Any) -> Any:
             _strip_selection(group)
         if request.ByteSize() > REQUEST_BYTES_MAX:
             request.ClearField("groups")
+    elif method == "GroupStore/Edit":
+        request = deepcopy(request)
+        request.ClearField("rules")
     elif method == "Access/RevokeCertificate":
         request = deepcopy(request)
         request.ClearField("earlier_than")

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from holdfast._shared.documents.groups import NO_GROUPS
+
 from holdfast_node.cache import documents
 from holdfast_node.cache.keyspace.history import History
 from holdfast_node.cache.mirror.mirror_state import NO_MIRROR_STATE, MirroredKeyspace
@@ -18,12 +20,13 @@ from holdfast_node.limits import EVICT_KEYS_MAX, EVICT_VISITS_MAX
 
 
 class Content(QueuedKeyspace, MirroredKeyspace):
-    """The keys of a shard, together with its change queues and its mirror state."""
+    """The keys of a shard, together with its change queues, its mirror state and its namespace's groups."""
 
     def __init__(self, policy: Policy) -> None:
         super().__init__(policy)
         self.mirrored, self.is_read_only = NO_MIRROR_STATE, False
         self.lost = LostWrites()
+        self.groups = NO_GROUPS
         self.follow_consumers({})
 
     def begin_entry(self, stamp_ms: int) -> None:

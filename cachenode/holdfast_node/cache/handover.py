@@ -28,6 +28,7 @@ from operator import attrgetter
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
 
+from holdfast_node.cache import group_rules
 from holdfast_node.cache.content import Content
 from holdfast_node.cache.encoding.commands import RestoredKeys
 from holdfast_node.cache.keyspace.history import History
@@ -50,7 +51,7 @@ def cut(space: Content, start: bytes, end: bytes, source: int) -> Content:
     part.hand = space.hand if start <= space.hand and (not end or space.hand < end) else b""
     part.pages = space.pages.cut(start, end)
     part.tombstones = space.tombstones.cut(start, end)
-    part.forgotten_version = space.forgotten_version
+    part.forgotten_version, part.groups = space.forgotten_version, space.groups
     part.history = space.history.cut(start, end, source, space.level)
     part.mirrored = space.mirrored.cut(KeyRange(start, end))
     part.queues = {number: queue.cut(KeyRange(start, end)) for number, queue in space.queues.items()}
@@ -86,6 +87,8 @@ def joined(
         names = "eviction", "epoch", "consumers", "mirror", "device_rules"
         settings = {name: getattr(newest, name) for name in names}
         whole.set_policy(whole.policy._replace(**settings))
+    # Each document is right for the groups of its source, so none is ahead of the newest.
+    whole.groups = group_rules.newest([space.groups for space in spaces])
     whole.hand = spaces[0].hand
     whole.forgotten_version = max(space.forgotten_version for space in spaces)
     for space, shift_ms in zip(spaces, shifts, strict=True):
@@ -166,7 +169,7 @@ def copy_steps(old: Content, new: Content, start: bytes, end: bytes, revision: i
     The clock continues, so keys expire when they would have.
     """
     new.stamp_ms, new.level = old.stamp_ms, old.level
-    new.forgotten_version = old.forgotten_version
+    new.forgotten_version, new.groups = old.forgotten_version, old.groups
     new.revision = new.history.oldest_revision = revision
     new.mirrored = replace(old.mirrored.cut(KeyRange(start, end)), promoted_revision=0)
     new.lost = old.lost.cut(KeyRange(start, end))

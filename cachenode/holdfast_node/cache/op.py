@@ -199,6 +199,8 @@ class Op(Struct, frozen=True, gc=False):
             is then that of the call.
         omitted: The path of a required field that the write lacks, or "". Nodes refuse such a write on
             arrival (requests/omissions.py), but old logs have them, so applying ignores this.
+        groups_revision: For a write that was computed from a DEVICE_CALL, the revision of the groups that it
+            used. It is not encoded: the leader refuses to log the write behind newer groups.
     """
 
     sequence: int
@@ -229,6 +231,7 @@ class Op(Struct, frozen=True, gc=False):
     answer: bytes = b""
     kept_version: int = 0
     omitted: str = ""
+    groups_revision: int | None = None
 
     @property
     def is_write(self) -> bool:

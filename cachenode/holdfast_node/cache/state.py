@@ -6,8 +6,8 @@ also holds for a replica that was restored from an image of any moment.
 What an entry does:
 1. encoding/commands.py decodes it. Its stamp becomes the state's time.
 2. runs.py applies a batch of client operations, run by run.
-3. Entries that the leader proposes on its own expire keys, evict keys, record reads, set the policy or raise
-   the feature level.
+3. Entries that the leader proposes on its own expire keys, evict keys, record reads, set the policy, update
+   the groups or raise the feature level.
 4. Seal, Abort and Unseal go to seal.py.
 
 Invariants:
@@ -28,6 +28,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from itertools import islice
 from typing import NamedTuple
 
+from holdfast._shared.documents.groups import Groups
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange
 from holdfast.types import Level
@@ -208,6 +209,8 @@ class State:
             eviction.evict_entry(space, entry.keys_max)
         elif entry.kind == commands.RAISE_LEVEL:
             space.level = max(space.level, entry.level)
+        elif entry.groups is not None:
+            space.groups = entry.groups.applied_to(space.groups)
         else:
             assert entry.policy is not None, "decode_entry gives every SET_POLICY a policy"
             if entry.policy.epoch >= space.policy.epoch:
@@ -230,6 +233,16 @@ class State:
     @property
     def policy(self) -> Policy:
         return self._space.policy
+
+    @property
+    def groups(self) -> Groups:
+        """The groups of the shard's namespace."""
+        return self._space.groups
+
+    def share_groups(self, groups: Groups) -> None:
+        """Uses this object if it has the revision of the state's groups. The state does not change."""
+        if groups.revision == self._space.groups.revision:
+            self._space.groups = groups
 
     @property
     def level(self) -> int:

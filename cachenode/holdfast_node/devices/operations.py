@@ -14,6 +14,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast.units import Units
 from holdfast.v1 import devices_pb2 as pb
+from msgspec.structs import replace
 
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_operation
@@ -76,21 +77,28 @@ def check_of(field: str, request: Any) -> int:
 
 
 def write_of_draft(
-    draft: Draft, call: Op, not_after: int, check: int, answer: bytes, units: Units | None
+    draft: Draft,
+    call: Op,
+    not_after: int,
+    check: int,
+    answer: bytes,
+    units: Units | None,
+    groups_revision: int,
 ) -> tuple[bytes, Op]:
     """Returns the write of a device call, encoded and decoded. `check` counts only with an answer."""
     try:
         if isinstance(swap := draft.change, Swap):
             write = Op(
                 call.sequence, COMPARE_AND_SET, call.key, not_after, check, swap.value, 0, swap.revision,
-                ends_with_revision=True, answer=answer,
+                ends_with_revision=True, answer=answer, groups_revision=groups_revision,
             )  # fmt: skip
             return encode_document_write(write, draft.document.device.encode())
         operation = draft.operation()
         operation.sequence, operation.not_after_ms = call.sequence, not_after
         if answer:
             operation.answer.check, operation.answer.result = check, answer
-        return (data := operation.SerializeToString()), decode_operation(data, units)
+        data = operation.SerializeToString()
+        return data, replace(decode_operation(data, units), groups_revision=groups_revision)
     except DecodeError as refusal:
         raise refusal_of(refusal) from None
 

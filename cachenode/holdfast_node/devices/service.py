@@ -33,6 +33,7 @@ from holdfast_node.devices.signals import Signal, Signals
 from holdfast_node.devices.store import ClusterStore, Shared
 from holdfast_node.devices.versions import VersionCopies
 from holdfast_node.devices.writer import DeviceWriter
+from holdfast_node.groups.store import ClusterGroupStore, GroupKeeper
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
 from holdfast_node.requests import messages
@@ -68,7 +69,9 @@ class DevicesService:
         self._shared = Shared(
             context, gateway, self.in_task, copies.write, asyncio.Lock(), Counter(), WeakValueDictionary(), {}
         )
-        self.rules = RuleKeeper(context, core, LeaderCalls(context, core, forwarder), self)
+        leader = LeaderCalls(context, core, forwarder)
+        self.rules = RuleKeeper(context, core, leader, self)
+        self.groups = GroupKeeper(context, core, leader)
         self.writer = DeviceWriter(context, self)
         context.start_device_calls = self.writer.start
         context.check_reserved_keys = partial(reserved_keys.check_write, context)
@@ -321,7 +324,12 @@ class DevicesService:
         """Returns access to a namespace's keys, for a call whose permissions have been checked."""
         space = self._core.namespaces.get(namespace)
         rules = space.device_rules if space else NO_RULES
-        return ClusterStore(self._shared, namespace, call, self.home(namespace), rules)
+        groups = self._core.groups.of(namespace)
+        return ClusterStore(self._shared, namespace, call, self.home(namespace), rules, groups)
+
+    def group_store(self, namespace: str, call: Call) -> ClusterGroupStore:
+        """Returns access to a namespace's groups, for a call whose permissions have been checked."""
+        return ClusterGroupStore(self.groups, namespace, call)
 
     def own_store(self, namespace: str) -> ClusterStore:
         """Returns access to a namespace's keys for work that the node does by itself."""

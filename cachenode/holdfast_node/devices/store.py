@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from weakref import WeakValueDictionary
 
 from holdfast._shared.device_rules import NO_RULES, DeviceRules
-from holdfast._shared.documents.groups import NO_GROUPS
+from holdfast._shared.documents.groups import NO_GROUPS, Groups
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.store import read_bridge_run
 from holdfast._shared.documents.walk import shard_ranges
@@ -71,10 +71,15 @@ class ClusterStore:
     """Reads and writes keys through the gateway, for a call whose permissions have been checked."""
 
     searches_at_shards = True
-    groups = NO_GROUPS
 
     def __init__(
-        self, shared: Shared, namespace: str, call: Call, home: Home, rules: DeviceRules = NO_RULES
+        self,
+        shared: Shared,
+        namespace: str,
+        call: Call,
+        home: Home,
+        rules: DeviceRules = NO_RULES,
+        groups: Groups = NO_GROUPS,
     ) -> None:
         self._context, self._gateway, self.in_task = shared.context, shared.gateway, shared.in_task
         self._copy_version, self._large, self._runs = shared.copy_version, shared.large, shared.runs
@@ -84,6 +89,7 @@ class ClusterStore:
         self._has_begun = self._is_large = False
         self._is_admitted, self.found_tombstone = call.is_admitted, False
         self.now_ms, self.home, self.rules, self.age_ms = 0, home, rules, 0
+        self.groups = groups
         self._followed = b""
         self._origin: Origin | None = None  # The origin of the latest result for the followed key.
 

@@ -4,7 +4,7 @@ A call waits for the earlier calls of its device. Then `decide` computes a draft
 - a draft with a write is stored by a conditional write, whose success proves that the copy was current;
 - any other draft, and an error, wait for a read round that proves the same;
 - a call that lacks an input, or needs a turn for a long computation, waits for that.
-If the key has changed meanwhile, the call is computed again.
+If the key or the groups have changed meanwhile, the call is computed again.
 
 Invariants:
 - Every call is in exactly one reply, by its batch's deadline.
@@ -53,6 +53,7 @@ from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.errors import deadline_passed
 from holdfast_node.shard.reads import PrecedingWrites, Read
 from holdfast_node.shard.shard import Shard
+from holdfast_node.shard.writes import OUTDATED_GROUPS
 
 PASS_CALLS_MAX: Final = 64
 """The most calls that are computed in one pass of the event loop. More would delay the heartbeats."""
@@ -64,6 +65,9 @@ _WITH_TOKEN: Final = frozenset(
 )
 _LINEARIZABLE: Final = int(Level.LINEARIZABLE)
 _MOVED: Final = error(Reason.BUSY, "the shard has moved while the call waited: retry it", retry_after_ms=10)
+_NO_GROUPS_YET: Final = error(
+    Reason.BUSY, "the shard waits for the groups of its namespace", field=retry.EARLY, retry_after_ms=20
+)
 _PERMISSIONS_CHANGED: Final = error(
     Reason.STOPPED, "the permissions have changed while the call waited: retry it"
 )
@@ -83,6 +87,7 @@ class _Basis(NamedTuple):
     kept_version: int
     earlier: OpResult | None
     rules: DeviceRules
+    groups_revision: int
 
 
 class _Call:
@@ -165,6 +170,7 @@ class _Part:
 
     def read_rules(self) -> None:
         self.rules = rules.with_keys(self.shard.state.policy.device_rules, self.shard, self.batch.units)
+        self.groups = self.shard.groups
 
     @property
     def settled(self) -> bool:
@@ -287,7 +293,9 @@ class DeviceWriter:
             self._namespaces.check_namespace(part.batch.namespace)
         except HoldfastError as refusal:
             return refusal.with_traceback(None)
-        return part.shard.refusal_of_writes()
+        shard = part.shard
+        lacks_groups = shard.groups_revision_min and not shard.groups.revision
+        return shard.refusal_of_writes() or (_NO_GROUPS_YET if lacks_groups else None)
 
     def _refusal_of(self, call: _Call) -> HoldfastError | None:
         context, batch, op = self._context, call.part.batch, call.op
@@ -314,7 +322,8 @@ class DeviceWriter:
     def _compute(self, call: _Call, now_ms: int) -> tuple[bytes, Op] | None:
         """Sets the call's draft. Returns its write, encoded and decoded, or None if it has none."""
         part, batch, given = call.part, call.part.batch, call.given
-        found, kept_version, earlier, part.inputs.rules = call.basis = self._find(call)
+        found, kept_version, earlier, part.inputs.rules, groups_revision = call.basis = self._find(call)
+        part.inputs.groups = part.groups
         part.inputs.has_turn, call.has_turn = call.has_turn, False
         if len(given.data) > LARGE_BYTES or len(found.value) > LARGE_BYTES:
             part.inputs.make_way()
@@ -342,7 +351,9 @@ class DeviceWriter:
         if in_session:
             answer = _result_of(given.field, call.shown(call.write.answer(draft)))
         not_after = call.op.not_after or now_ms + max(1, int(1000 * (batch.deadline - now)))
-        return operations.write_of_draft(draft, call.op, not_after, call.check, answer, batch.units)
+        return operations.write_of_draft(
+            draft, call.op, not_after, call.check, answer, batch.units, groups_revision
+        )
 
     def _session_of(self, call: _Call) -> bytes:
         """Returns the session that records the call's write, or b'' if none does."""
@@ -363,7 +374,7 @@ class DeviceWriter:
         )
         if earlier is not None and earlier.error:
             raise messages.error_of(earlier)
-        return _Basis(found, kept_version, earlier, call.part.rules)
+        return _Basis(found, kept_version, earlier, call.part.rules, call.part.groups.revision)
 
     def _is_current(self, call: _Call) -> bool:
         """Returns whether the shard still has what the call's draft was computed from."""
@@ -434,7 +445,9 @@ class DeviceWriter:
 
     def _handle_failure(self, call: _Call, failure: HoldfastError) -> None:
         has_met_earlier_attempt = failure.reason is Reason.SEQUENCE_REUSED and not self._is_current(call)
-        if failure.reason is Reason.CONDITION_FAILED or has_met_earlier_attempt:
+        if (failure.reason, failure.field) == (OUTDATED_GROUPS.reason, OUTDATED_GROUPS.field):
+            self._compute_soon(call)  # it was not logged, so nothing has proved the copy current
+        elif failure.reason is Reason.CONDITION_FAILED or has_met_earlier_attempt:
             call.age_ms = 0
             self._compute_soon(call)
         elif call.basis and isinstance(call.draft, Draft) and call.draft.can_do_without(failure):

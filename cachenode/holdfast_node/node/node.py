@@ -27,11 +27,13 @@ from holdfast_raft.consensus.group import Group
 from holdfast_raft.node.driver import Driver
 from holdfast_raft.platform.clock import Clock
 
+from holdfast_node.cache.group_rules import Update
 from holdfast_node.cache.policy import Eviction, Policy, Size
 from holdfast_node.cache.state import State
 from holdfast_node.limits import BUDGET_BYTES_MAX
 from holdfast_node.listeners import Listeners
 from holdfast_node.node.addresses import AddressBook
+from holdfast_node.node.group_copies import GroupCopies
 from holdfast_node.node.indexes import Indexes
 from holdfast_node.node.initial_cluster import InitialCluster
 from holdfast_node.node.local_replicas import LocalReplicas
@@ -119,6 +121,7 @@ class NodeCore:
         self.settle_rules: Callable[[str], None] = lambda _: None
         """The handler of a namespace in `Report.unsettled_rules`, which devices/rules.py sets."""
         self.indexes = Indexes()
+        self.groups = GroupCopies()
         self.addresses = AddressBook(known.nodes, known.placement, known.placement_group)
         self.routing: Routing[Shard] = Routing(known.map)
         self.namespaces = {space.name: space for space in known.namespaces}
@@ -170,6 +173,7 @@ class NodeCore:
             assert state is None or isinstance(state, State), "a shard starts with the state of a shard"
             shard = self._process.make_shard(self, entry, state)
             shard.slices.report_soon = self.agent.changed
+            self.groups.hand_to(shard)
             if (space := self.namespaces.get(entry.namespace)) is not None:
                 shard.want_eviction_policy(space.eviction_policy)
                 shard.want_leases(is_wanted=space.leases)
@@ -309,6 +313,14 @@ class NodeCore:
         for shard in self.local_replicas.shards.values():
             shard.update_addresses()
 
+    def update_groups(self, namespace: str, update: Update) -> None:
+        """Updates this node's copy of a namespace's groups, which the leaders of its shards then propose."""
+        if self.groups.update(namespace, update):
+            for shard in self.local_replicas.shards.values():
+                if shard.entry.namespace == namespace:
+                    self.groups.hand_to(shard)
+            self.agent.changed()
+
     def update_metadata(self, metadata: ClusterMetadata) -> None:
         """Applies metadata if its epoch is newer, unless it predates a recovery."""
         if metadata.map.epoch <= self.epoch or metadata.incarnation < self.incarnation_min:
@@ -318,10 +330,12 @@ class NodeCore:
         self.addresses.apply_metadata(metadata.nodes, metadata.placement, metadata.placement_group)
         self.namespaces = {space.name: space for space in metadata.namespaces}
         self.level = max(self.level, metadata.level)  # a deposed placement leader sends old metadata
+        self.groups.follow_metadata(metadata.groups_revisions)
         for shard in self.local_replicas.shards.values():
             shard.update_addresses()
             shard.want_level(metadata.level)
             shard.want_policy(self.policy_of(shard.entry.namespace))
+            self.groups.hand_to(shard)
             space = self.namespaces.get(shard.entry.namespace)
             shard.want_strict_ttl(space is not None and space.strict_ttl)
             shard.want_leases(is_wanted=space is not None and space.leases)

@@ -20,9 +20,11 @@ from holdfast_raft.node.driver import Driver
 from holdfast_raft.node.idle_cache import IdleCache
 from holdfast_raft.platform.clock import Clock
 
+from holdfast_node.cache.group_rules import Update
 from holdfast_node.cache.seal import Abort, Seal, SealCommand, Unseal
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node.addresses import AddressBook
+from holdfast_node.node.group_copies import GroupCopies
 from holdfast_node.node.local_replicas import LocalReplicas
 from holdfast_node.placement import node_messages
 from holdfast_node.placement.node_messages import (
@@ -84,11 +86,13 @@ class MessageReceiver(Protocol):
 
     epoch: int
     """Epoch of the map that this node uses."""
+    groups: GroupCopies
     receive_access: Callable[[int, node_messages.AccessPoll | node_messages.AccessUpdate], None]
     receive_memory: Callable[[int, node_messages.MemoryReport], None]
 
     def receive_report(self, sender: int, report: Report) -> None: ...
     def update_metadata(self, metadata: ClusterMetadata) -> None: ...
+    def update_groups(self, namespace: str, update: Update) -> None: ...
 
 
 class PlacementAgent:
@@ -216,6 +220,7 @@ class PlacementAgent:
             slices=tuple(each for shard in shards if shard.slices.units for each in shard.slices.reports()),
             machine=self.machine,
             reached_nodes=self._driver.peers.reached_nodes,
+            groups_revisions=self._receiver.groups.revisions(),
         )
 
     def _replicas(self) -> tuple[ReplicaReport, ...]:
@@ -284,6 +289,7 @@ class PlacementAgent:
 
     def _load_of(self, shard: Shard) -> dict[str, Any]:
         load = self._stats.shard_load(shard) | {"confirmed_epoch": shard.confirmed_epoch}
+        load["groups_revision"] = shard.state.groups.revision
         load["memory_bytes"] = shard.state.sizes.memory_bytes  # compression changes it without an entry
         load["permanent_bytes"] = shard.state.byte_count - shard.state.pages.expiring_bytes
         return load | {"queues": shard.queue_stats()} if shard.state.queues else load
@@ -316,6 +322,8 @@ class PlacementAgent:
             self._receiver.receive_memory(sender, message)
         elif isinstance(message, ClusterMetadata):
             self._receiver.update_metadata(message)
+        elif isinstance(message, node_messages.GroupsUpdate):
+            self._receiver.update_groups(*message)
         elif isinstance(message, node_messages.RateSlices):
             self.apply_slices(message)
         elif isinstance(message, node_messages.AccessPoll | node_messages.AccessUpdate):

@@ -25,9 +25,11 @@ from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_ty
 
 from google.protobuf.message import Message
 from holdfast._shared.device_rules import DeviceRules
+from holdfast._shared.documents.groups import GroupRule, Groups
 from holdfast._shared.protocol.shard_messages import units_message, units_of
 from holdfast.units import Units
 
+from holdfast_node.cache.group_rules import Update
 from holdfast_node.cache.policy import Mirror
 from holdfast_node.namespace_limits import LimitChanges, Limits, limits_message, present_limits, read_limits
 from holdfast_node.placement.cluster import Labels, labels_of
@@ -56,6 +58,11 @@ _OWN_CONVERTERS: Final[dict[Any, _Converter]] = {
     LimitChanges | None: _Converter(dict, lambda message: present_limits(message) or None),
     Mirror: _Converter(Mirror.message, Mirror.of),  # absent without a role, unlike `Mirror | None`
     DeviceRules: _Converter(DeviceRules.message, DeviceRules.of),
+    Groups: _Converter(Groups.message, Groups.of),
+    tuple[GroupRule, ...]: _Converter(
+        lambda rules: [rule.message() for rule in rules], lambda messages: tuple(map(GroupRule.of, messages))
+    ),
+    Update: _Converter(Update.message, Update.of),
     tuple[str, ...] | None: _Converter(lambda paths: {"paths": paths}, lambda message: tuple(message.paths)),
     Units | None: _Converter(units_message, units_of),
 }

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError as WireError
 from holdfast._shared.device_rules import DeviceRules
+from holdfast._shared.documents.groups import GroupRule, Groups
 
 from holdfast_node import feature_levels
 from holdfast_node.cache.encoding.commands import UnknownEntryError, seal_message, seal_of
@@ -140,6 +141,24 @@ class SetNamespace(NamedTuple):
     indexed_paths: tuple[str, ...] | None = None
 
 
+class EditGroups(NamedTuple):
+    """Replaces rules of a namespace's groups, unless one of them has another revision by now."""
+
+    name: str
+    rules: tuple[GroupRule, ...]
+
+
+class SetGroups(NamedTuple):
+    """Replaces all groups of a namespace, unless their revision differs from `if_revision`.
+
+    The revisions in `groups` are ignored, because they may be those of another cluster.
+    """
+
+    name: str
+    groups: Groups
+    if_revision: int | None = None
+
+
 class DeleteNamespace(NamedTuple):
     """Deletes a namespace with all its keys."""
 
@@ -184,6 +203,7 @@ class SetPlanning(NamedTuple):
 Command = (
     Bootstrap | JoinNode | AddNode | SetNode | RemoveNode | CreateNamespace | SetNamespace | DeleteNamespace
     | StartPlan | Advance | CancelPlan | SetPlanning | Seal | Abort | RaiseLevel | ChangeAccess
+    | EditGroups | SetGroups
 )  # fmt: skip
 
 # Numbers are never reused.
@@ -204,6 +224,8 @@ _KINDS: dict[Any, tuple[int, Any]] = {
     Abort: (14, pb.PlacementAbort),
     RaiseLevel: (15, pb.PlacementRaiseLevel),
     ChangeAccess: (16, pb.PlacementChangeAccess),
+    EditGroups: (17, pb.PlacementEditGroups),
+    SetGroups: (18, pb.PlacementSetGroups),
 }
 
 
@@ -252,6 +274,8 @@ def level_needed(command: Command) -> int:
             feature_levels.QUEUES_LEVEL if space.consumers else 0,
             feature_levels.ACCESS_LEVEL if command.replace else 0,
         )
+    if isinstance(command, EditGroups | SetGroups):
+        return feature_levels.SAFE_DEFAULTS_LEVEL
     if not isinstance(command, SetNamespace):
         return 0
     return max(

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from holdfast._shared.documents.groups import NO_GROUPS, Groups
 from holdfast._shared.hosts import HostRule
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
@@ -22,7 +23,7 @@ from holdfast.units import Units
 
 from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.seal import Sealed
-from holdfast_node.feature_levels import PAGES_LEVEL
+from holdfast_node.feature_levels import PAGES_LEVEL, SAFE_DEFAULTS_LEVEL
 from holdfast_node.placement.cluster import (
     PLACEMENT_GROUP,
     PLACEMENT_NAMESPACE,
@@ -72,6 +73,8 @@ class Content:
         access: The users, roles and tokens. This table has its own version, and does not change the epoch.
         next_node, next_group, next_plan: The next ids to assign. Ids are never reused.
         nodes, namespaces, shards: The nodes by id, the namespaces by name, and the shards by group.
+        groups: The groups of devices, by namespace. An edit does not change the epoch.
+        groups_revision: The latest revision that the groups of any namespace were given.
         plans: The open plans, by id.
         ended: The ended plans by id, in the order in which they ended.
         by_hand: The ids of the open plans that an operator requested.
@@ -91,6 +94,8 @@ class Content:
         self.nodes: dict[int, Node] = {}
         self.namespaces: dict[str, Namespace] = {}
         self.shards: dict[int, StoredShard] = {}
+        self.groups: dict[str, Groups] = {}
+        self.groups_revision = 0
         self.plans: dict[int, Plan] = {}
         self.ended: dict[int, Plan] = {}
         self.by_hand: set[int] = set()
@@ -158,6 +163,17 @@ class Content:
         """Returns the units of a hashed namespace, or None for any other, including the placement group's."""
         space = self.namespaces.get(namespace)
         return None if space is None else space.hashed_by
+
+    # ---- groups of devices -----------------------------------------------------------------------------
+
+    def groups_of(self, namespace: str) -> Groups:
+        return self.groups.get(namespace, NO_GROUPS)
+
+    def begin_groups(self, namespace: str, *, is_adopted: bool) -> None:
+        """Gives a new namespace its first revision, which supersedes the groups of any earlier namesake."""
+        if self.level >= SAFE_DEFAULTS_LEVEL:
+            self.groups_revision += 1
+            self.groups[namespace] = Groups((), self.groups_revision, is_adopted)
 
     # ---- nodes -----------------------------------------------------------------------------------------
 

@@ -41,6 +41,7 @@ from holdfast_node.placement import node_messages, plan_steps
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Refusal, StoredShard
 from holdfast_node.placement.commands import CancelPlan, Command, JoinNode, RaiseLevel, StartPlan
 from holdfast_node.placement.content import Content
+from holdfast_node.placement.group_spreading import GroupSpreading
 from holdfast_node.placement.node_messages import (
     ClusterMetadata,
     NodeMetadata,
@@ -127,6 +128,7 @@ class PlacementController:
         self.memory = NO_MEMORY
         self._ordered: dict[tuple[int, type[Order], Order], float] = {}
         self._metadata_sent: dict[int, tuple[int, float]] = {}
+        self._group_spreading = GroupSpreading(send)
         self._advancing: set[int] = set()
         self._merge_sealed_since: dict[int, float] = {}
         self._recording: set[int] = set()
@@ -227,6 +229,8 @@ class PlacementController:
             self._send_order(node, order, now)
         self._record_incarnations()
         self._spread_metadata(now)
+        for node, report in self._recent_reports(now).items():
+            self._group_spreading.catch_up(node, report.groups_revisions, state.groups, now)
         self._ordered = {key: at for key, at in self._ordered.items() if now - at < 10 * REPEAT_ORDER}
         if self._is_planning or now < self._policies_at:
             return
@@ -539,6 +543,24 @@ class PlacementController:
                 self._send_order(node, node_messages.PolicyOrder(group, epoch), now)
         return unconfirmed
 
+    def lacking_groups(self, namespace: str, revision: int) -> tuple[list[int], list[int]]:
+        """Returns the shards, and the nodes that are up, which have not reported this revision of groups."""
+        if self._successor is not None and self._successor.replica.state.groups_revision >= revision:
+            return self._successor.lacking_groups(namespace, revision)  # it gets the reports now
+        confirmed = {
+            replica.group
+            for last in self.last_reports.values()
+            for replica in last.report.replicas
+            if replica.groups_revision >= revision
+        }
+        shards = {shard.group for shard in self.replica.state.shards_of(namespace)}
+        reports = self._recent_reports(self._clock.monotonic()) if shards else {}
+        nodes = [node for node, it in reports.items() if it.groups_revisions.get(namespace, 0) < revision]
+        return sorted(shards - confirmed), nodes
+
+    def _recent_reports(self, now: float) -> dict[int, Report]:
+        return {node: last.report for node, last in self.last_reports.items() if now - last.at <= DOWN_AFTER}
+
     def map(self) -> ShardMap:
         """Returns the map with the leaders from the latest reports."""
         leaders = {
@@ -590,6 +612,7 @@ def metadata_of(state: Content, shards: ShardMap) -> ClusterMetadata:
         state.level,
         state.incarnation,
         state.splits_by_size(),
+        {name: groups.revision for name, groups in state.groups.items()},
     )
 
 

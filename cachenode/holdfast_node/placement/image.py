@@ -17,6 +17,7 @@ from google.protobuf.message import DecodeError as WireError
 
 from holdfast_node import feature_levels
 from holdfast_node.access.table import AccessTable
+from holdfast_node.cache import group_rules
 from holdfast_node.cache.encoding.commands import seal_message, seal_of
 from holdfast_node.cache.encoding.snapshot import CorruptImageError
 from holdfast_node.cache.seal import Sealed
@@ -72,7 +73,7 @@ def chunks_of(content: Content) -> Iterator[bytes]:
 
 
 def _count(rows: pb.PlacementRows) -> int:
-    return len(rows.nodes) + len(rows.namespaces) + len(rows.shards) + len(rows.plans) + len(rows.access)
+    return sum(len(each) for _, each in rows.ListFields())
 
 
 def _parts(content: Content) -> Iterator[pb.PlacementChunk]:
@@ -89,6 +90,9 @@ def _parts(content: Content) -> Iterator[pb.PlacementChunk]:
     yield from _chunked("plans", (write(pb.PlacementPlan, p, by_hand=p.id in content.by_hand) for p in plans))
     rows = sorted(content.access.rows.items())
     yield from _chunked("access", (pb.PlacementAccessRow(key=key, value=value) for key, value in rows))
+    for name in sorted(content.groups):
+        for part in group_rules.parts_of(content.groups[name]):
+            yield from _chunked("groups", iter([pb.PlacementGroups(name=name, groups=part)]))
 
 
 def _head(content: Content) -> pb.PlacementHead:
@@ -97,6 +101,7 @@ def _head(content: Content) -> pb.PlacementHead:
         level=content.level,
         incarnation=content.incarnation,
         access_changes=content.access.version - 1,
+        groups_revision=content.groups_revision,
         epoch=content.epoch,
         next_node=content.next_node,
         next_group=content.next_group,
@@ -165,6 +170,7 @@ class Builder:
         content.level = feature_levels.known(head.level)
         content.incarnation = head.incarnation
         content.access = AccessTable(head.access_changes + 1, self._access)
+        content.groups_revision = head.groups_revision
         content.epoch = head.epoch
         content.next_node = head.next_node
         content.next_group = head.next_group
@@ -183,6 +189,8 @@ class Builder:
         content.namespaces.update((m.name, read(Namespace, m)) for m in rows.namespaces)
         content.shards.update((m.group, read(StoredShard, m)) for m in rows.shards)
         self._access.update((m.key, m.value) for m in rows.access)
+        for row in rows.groups:
+            content.groups[row.name] = group_rules.with_part(content.groups_of(row.name), row.groups)
         for m in rows.plans:
             plan = read(Plan, m)
             (content.plans if plan.is_open else content.ended)[plan.id] = plan

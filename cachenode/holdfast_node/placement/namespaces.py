@@ -47,6 +47,7 @@ def create(content: Content, c: CreateNamespace) -> Result:
     if rest is not content:
         _remove(content, c.namespace.name)
     content.namespaces[c.namespace.name] = namespace
+    content.begin_groups(namespace.name, is_adopted=not c.replace)  # a backup may have standing rollouts
     for _ in namespace.consumers:  # each has an epoch as its id
         content.step_epoch()
     epoch = content.step_epoch()
@@ -308,6 +309,7 @@ def _remove(content: Content, name: str) -> Result:
     for shard in shards:
         del content.shards[shard.group]
     del content.namespaces[name]
+    content.groups.pop(name, None)
     return Answer(
         content.step_epoch(),
         f"namespace {name} and its {len(shards)} shard{'s' * (len(shards) != 1)} are deleted",

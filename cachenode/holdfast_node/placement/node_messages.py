@@ -1,7 +1,7 @@
 """The messages other than Raft's that nodes exchange, as plain values, and their encoding.
 
 - Reports: from every node to the nodes of the placement group.
-- Orders, slices and cluster metadata: from the placement leader to every node.
+- Orders, slices, groups and cluster metadata: from the placement leader to every node.
 - Reports of memory: between nodes that share a shard.
 - Polls for the access table, and their answers.
 
@@ -26,6 +26,7 @@ from holdfast._shared.protocol.shard_messages import map_message, map_of
 from holdfast.shardmap import ShardMap
 from holdfast.units import Units
 
+from holdfast_node.cache.group_rules import Update
 from holdfast_node.cache.results import QueueStats
 from holdfast_node.cache.seal import OtherSource, Target
 from holdfast_node.placement.cluster import Namespace
@@ -61,6 +62,7 @@ class ReplicaReport(NamedTuple):
     confirmed_epoch: int = 0
     memory_bytes: int = 0
     permanent_bytes: int = 0
+    groups_revision: int = 0
 
 
 class SliceReport(NamedTuple):
@@ -219,6 +221,7 @@ class Report(NamedTuple):
     machine: str = ""
     reached_nodes: int = 0
     unsettled_rules: tuple[str, ...] = ()
+    groups_revisions: Mapping[str, int] = MappingProxyType({})
 
 
 class SealOrder(NamedTuple):
@@ -340,6 +343,7 @@ class ClusterMetadata(NamedTuple):
         level: The active feature level.
         incarnation: The cluster's incarnation, or 0 until it has one.
         splits_by_size: Whether the planner splits large shards.
+        groups_revisions: By namespace, the revision of its groups when this was sent.
     """
 
     map: ShardMap
@@ -350,6 +354,14 @@ class ClusterMetadata(NamedTuple):
     level: int = 0
     incarnation: int = 0
     splits_by_size: bool = False
+    groups_revisions: Mapping[str, int] = MappingProxyType({})
+
+
+class GroupsUpdate(NamedTuple):
+    """What a node's copy of a namespace's groups lacks."""
+
+    namespace: str
+    update: Update
 
 
 class AccessPoll(NamedTuple):
@@ -385,7 +397,9 @@ Order = (
     | CreateOrder
     | StoreLevelOrder
 )
-NodeMessage = Report | MemoryReport | Order | RateSlices | ClusterMetadata | AccessPoll | AccessUpdate
+NodeMessage = (
+    Report | MemoryReport | Order | RateSlices | ClusterMetadata | GroupsUpdate | AccessPoll | AccessUpdate
+)
 
 
 class ReplicaDescriptor(NamedTuple):
@@ -408,6 +422,7 @@ _MESSAGES: dict[Any, str] = {
     AccessUpdate: "access_update",
     MemoryReport: "memory_report",
     RateSlices: "slices",
+    GroupsUpdate: "groups_update",
 }
 _ORDERS: dict[Any, str] = {
     SealOrder: "seal",

@@ -5,7 +5,7 @@ changes nothing. Only an entry that cannot be decoded raises an error, which sto
 of content.py hold, and a state restored from a snapshot behaves like the original under every further
 command.
 
-The rules for the commands are in nodes.py, namespaces.py, plans.py and group_handover.py.
+The rules for the commands are in nodes.py, namespaces.py, group_rules.py, plans.py and group_handover.py.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from holdfast.token import FIRST_INCARNATION
 from holdfast_node.access.table import FIRST_PERMISSIONS, awaiting_restore
 from holdfast_node.cache.seal import Abort, Seal
 from holdfast_node.feature_levels import SAFE_DEFAULTS_LEVEL
-from holdfast_node.placement import group_handover, namespaces, nodes, plans
+from holdfast_node.placement import group_handover, group_rules, namespaces, nodes, plans
 from holdfast_node.placement.cluster import REPLICAS_DEFAULT, Refusal, ids
 from holdfast_node.placement.commands import (
     AddNode,
@@ -30,9 +30,11 @@ from holdfast_node.placement.commands import (
     Command,
     CreateNamespace,
     DeleteNamespace,
+    EditGroups,
     JoinNode,
     RaiseLevel,
     RemoveNode,
+    SetGroups,
     SetNamespace,
     SetNode,
     SetPlanning,
@@ -143,6 +145,8 @@ def _bootstrap(content: Content, c: Bootstrap) -> Result:
     content.level, content.incarnation = c.level, c.incarnation
     content.nodes = first.nodes
     content.namespaces = {namespace.name: namespace for namespace in c.namespaces}
+    for namespace in c.namespaces:
+        content.begin_groups(namespace.name, is_adopted=True)
     content.shards = {shard.group: shard._replace(epoch=1, plan=0) for shard in c.shards}
     content.placement = content.placement._replace(replicas=c.replicas, epoch=1)
     content.next_node = max(content.nodes) + 1
@@ -231,6 +235,8 @@ _RULES: dict[type, Callable[[Any, Any], Result]] = {
     CreateNamespace: namespaces.create,
     SetNamespace: namespaces.set_namespace,
     DeleteNamespace: namespaces.delete,
+    EditGroups: group_rules.edit,
+    SetGroups: group_rules.set_all,
     StartPlan: plans.start,
     Advance: plans.advance,
     CancelPlan: plans.cancel,

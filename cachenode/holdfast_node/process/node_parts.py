@@ -552,6 +552,7 @@ class NodeParts:
             *devices.history_methods(self._cache.history),
             *ClusterService(context, gatherer, devices.store).methods(events),
             *rollouts.methods(),
+            *devices.groups.methods(),
             *tables.methods(),
             *self._cache.methods(),
             *self._loading.methods(),

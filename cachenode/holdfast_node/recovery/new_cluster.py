@@ -19,9 +19,12 @@ from holdfast_node.access import gaps
 from holdfast_node.access.table import RECOVERED, AccessTable
 from holdfast_node.cache.encoding.commands import policy_of
 from holdfast_node.cache.policy import Eviction, Policy
+from holdfast_node.feature_levels import SAFE_DEFAULTS_LEVEL
 from holdfast_node.namespace_limits import Limits
+from holdfast_node.placement import group_rules
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Namespace, Node, StoredShard
 from holdfast_node.placement.codec import read
+from holdfast_node.placement.commands import SetGroups
 from holdfast_node.placement.nodes import NODE_ID_MAX
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.recovery.outcome import Outcome
@@ -101,12 +104,23 @@ def new_cluster(outcome: Outcome, attempt: pb.RecoveryAttempt, coordinator: int)
             state.namespaces[entry.namespace] = _namespace(outcome, entry)
 
     state.access = _with_gaps(state, outcome)
+    if state.level >= SAFE_DEFAULTS_LEVEL:
+        _carry_groups(state, old, outcome)
 
     named = {node for shard in state.shards.values() for node in shard.replicas}
     state.nodes = {number: _node(outcome, number) for number in sorted(named | outcome.surveys.keys())}
     state.next_node = min(max(old.next_node, *state.nodes, *attempt.lost) + NODE_JUMP, NODE_ID_MAX + 1)
     highest = max((each.status.revision for each in outcome.held), default=0)
     return NewCluster(state, groups, max(attempt.incarnation, highest + REVISION_JUMP))
+
+
+def _carry_groups(state: PlacementState, old: PlacementState, outcome: Outcome) -> None:
+    """Gives the namespaces their groups, with revisions above any that a node or a shard may have."""
+    state.groups_revision = (
+        max(old.groups_revision, *outcome.known.metadata.groups_revisions.values(), 0) + JUMP
+    )
+    for name in sorted(state.namespaces.keys() & old.groups.keys()):
+        group_rules.set_all(state, SetGroups(name, old.groups[name]))
 
 
 def _with_gaps(state: PlacementState, outcome: Outcome) -> AccessTable:

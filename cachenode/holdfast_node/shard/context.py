@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
+from holdfast._shared.documents.groups import Groups
 from holdfast.errors import HoldfastError
 
 from holdfast_node.cache.op import Op
@@ -29,6 +30,10 @@ class ShardContext(Replica, Protocol):
 
     @property
     def cluster_level(self) -> int: ...
+    @property
+    def wanted_groups(self) -> Groups: ...
+    @property
+    def groups(self) -> Groups: ...
     @property
     def memory_bound(self) -> MemoryBound: ...
     @property

@@ -1,4 +1,4 @@
-"""The entries that a shard's leader proposes on its own: expiry, eviction, policy and level.
+"""The entries that a shard's leader proposes on its own: expiry, eviction, policy, groups and level.
 
 It also provides the stamps of all entries, from the group's clock. eviction/driver.py chooses the entries of
 eviction, and proposes them here.
@@ -13,6 +13,7 @@ Invariants:
 - A policy is proposed with the epoch of this node's metadata. The state then refuses those of leaders with
   older metadata. A new epoch alone is proposed only for `confirm_policy`: otherwise each change of the map
   would cost an entry in every shard.
+- Groups are proposed only if this node's copy is newer than the state's, and then only their difference.
 
 All decisions are made in `turn`, which the shard calls. Writes need no turn while `are_settled`. The only
 timer requests the next turn, or runs it while the group sleeps. What the entries do is decided in cache/.
@@ -22,17 +23,21 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from holdfast._shared.documents.groups import NO_GROUPS, Groups
 from holdfast._shared.floor import LEVEL_MIN
 from holdfast_raft.consensus.proposals import Applied, ProposalDone
-from holdfast_raft.errors import RaftError
+from holdfast_raft.errors import RaftError, Unknown
 
 from holdfast_node.cache.encoding.commands import (
     encode_expire,
+    encode_groups,
     encode_level,
     encode_policy,
 )
+from holdfast_node.cache.group_rules import Update
 from holdfast_node.cache.policy import Policy, wanted_policy
 from holdfast_node.eviction.driver import EVICT, EvictionDriver
+from holdfast_node.feature_levels import SAFE_DEFAULTS_LEVEL
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.group_clock import GroupClock
 
@@ -45,7 +50,7 @@ RETRY_AFTER = 0.1
 # How long an entry may wait for its outcome before another of its kind is proposed.
 PROPOSAL_TIMEOUT = 5.0
 _NEVER = float("inf")
-_POLICY, _EXPIRE, _LEVEL = "policy", "expire", "level"
+_POLICY, _EXPIRE, _LEVEL, _GROUPS = "policy", "expire", "level", "groups"
 
 
 class LeaderTasks:
@@ -72,6 +77,8 @@ class LeaderTasks:
         """Whether writes may be proposed without running `turn` first, because no task is pending."""
         self.confirmed_epoch = 0
         """The epoch whose settings, or later ones, are known to be in the log. See `confirm_policy`."""
+        self.proposed_groups: Groups = NO_GROUPS
+        """The groups of an entry of this leadership that is in the log, but may not be applied yet."""
         self._requested_epoch = 0
         self._on_confirmed: Callable[[], None] = lambda: None
         if policy is not None:
@@ -154,6 +161,7 @@ class LeaderTasks:
         self._steered, self._steer_at = False, 0.0
         self.are_settled = False
         self._in_flight.clear()
+        self.proposed_groups = NO_GROUPS
         self._shard.slices.forget()
         self.eviction.role_changed()
         if leading:
@@ -202,6 +210,8 @@ class LeaderTasks:
             level = self._shard.cluster_level
             if state.level < level and state.sealed is None:
                 self.propose(_LEVEL, lambda stamp_ms: encode_level(stamp_ms, level), now)
+            if self._shard.wanted_groups.revision > state.groups.revision:
+                self._propose_groups(now)
             if state.over_budget():
                 self.eviction.evict(now)
             follows_writes = self._shard.slices.units or self.eviction.needs_evictor()
@@ -228,6 +238,21 @@ class LeaderTasks:
         policy = wanted._replace(epoch=max(known, wanted.epoch))
         if state.sealed is None and not self._policy_holds:
             self.propose(_POLICY, lambda stamp_ms: encode_policy(stamp_ms, policy), now)
+
+    def _propose_groups(self, now: float) -> None:
+        state, wanted, before = self._shard.state, self._shard.wanted_groups, self.proposed_groups
+        if state.level < SAFE_DEFAULTS_LEVEL or state.sealed is not None or not self.may_propose(_GROUPS):
+            return
+
+        def ended(outcome: Applied | RaftError) -> None:
+            if isinstance(outcome, Applied):
+                self.proposed_groups = NO_GROUPS
+                self._shard.slices.report_soon()
+            elif self.proposed_groups is wanted and not isinstance(outcome, Unknown):
+                self.proposed_groups = before
+
+        self.proposed_groups, update = wanted, Update.between(state.groups, wanted)
+        self.propose(_GROUPS, lambda stamp_ms: encode_groups(stamp_ms, update), now, ended)
 
     def _expire(self, now: float, deadline_ms: int | None) -> float:
         """Proposes an expire entry if one is due. Returns when to check again, or infinity."""

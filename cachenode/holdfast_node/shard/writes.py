@@ -16,6 +16,7 @@ Invariants:
   never pass a frame of their own session that names one of their keys.
 - A frame is *refused* only if no part of it was proposed. If it took several entries, each operation has its
   own outcome.
+- A device's write that was computed from older groups is never logged behind newer ones.
 - Without free disk space or memory, only deletes and renewals are proposed.
 - The queue is bounded in operations, bytes and waiting time; beyond that, writes are refused BUSY. A frame
   whose answer would come too late would only delay the others.
@@ -89,6 +90,7 @@ Outcomes = Sequence[OpResult | HoldfastError]
 WriteDone = Callable[[Outcomes | HoldfastError, int], None]
 
 _NOT_PROPOSED = error(Reason.INTERNAL, "an operation was left without an outcome; please report this")
+OUTDATED_GROUPS = error(Reason.CONDITION_FAILED, "the groups have changed: retry the call", field="groups")
 _ADDS_NOTHING = (DELETE, TOUCH, GET, CONFIRM)
 
 
@@ -298,8 +300,11 @@ class Writes:
         while queue:
             write = queue[0]
             is_over = write.settled or write.deadline <= now
-            if is_over or (growth_error is not None and not is_paused and not _is_upkeep(write.ops)):
-                self._skip_first(growth_error, now)
+            used = write.ops[0].groups_revision
+            is_outdated = used is not None and used < self._shard.groups.revision
+            is_refused = growth_error is not None and not is_paused and not _is_upkeep(write.ops)
+            if is_over or is_outdated or is_refused:
+                self._skip_first(growth_error, now, is_outdated=is_outdated)
                 continue
             if self._shard.memory_bound.why and self._finds_no_memory(write):
                 if parts or self._proposed_at:  # they may make room
@@ -326,12 +331,14 @@ class Writes:
             parts.append(_Part(write, 0, write.proposed))
         return parts
 
-    def _skip_first(self, growth_error: HoldfastError | None, now: float) -> None:
-        """Removes and refuses the first frame, which is overdue or would add data to a full node."""
+    def _skip_first(self, growth_error: HoldfastError | None, now: float, *, is_outdated: bool) -> None:
+        """Refuses the first frame: it is overdue, has used older groups, or would add data to a full node."""
         write = self._queue[0]
         self._pop_first()
         if write.deadline <= now:  # the timers of this turn may not have run yet
             self.overdue(write)
+        elif is_outdated:
+            self._refuse_rest(write, OUTDATED_GROUPS)
         elif growth_error is not None and not write.settled:
             self._refuse_growth(write, growth_error)
 

@@ -6,7 +6,8 @@ The entries in the log of a shard's group, each in this container:
   1 byte kind | 1 byte version | u64 little-endian stamp, ms | payload
 
 kind 1 Batch, 2 TouchSamples, 3 Expire, 4 Evict, 5 Policy, 6 Seal, 7 Abort, 8 Unseal, 9 RaiseLevel,
-10 RestoreKeys (level 2). The payload is the message below. The version is 1, except for a Batch: 2 with `units`,
+10 RestoreKeys (level 2), 11 holdfast.v1.GroupRulesUpdate (level 9). The payload is the message of that name.
+The version is 1, except for a Batch: 2 with `units`,
 3 with an `author` (level 2), 4 with a PutMany (level 3), 5 with `victims` (level 4); 3 to 5 may have `units`.
 A Policy with a limit has version 2 (level 4). Any change of a message's
 meaning, also a new field, needs a feature level and a new version of the container: a replica that does not

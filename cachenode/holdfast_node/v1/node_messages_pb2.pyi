@@ -10,6 +10,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from holdfast.v1 import cache_pb2 as _cache_pb2
+from holdfast.v1 import group_rules_pb2 as _group_rules_pb2
 from holdfast.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
@@ -111,6 +112,7 @@ class NodeMessage(_message.Message):
     ACCESS_UPDATE_FIELD_NUMBER: _builtins.int
     MEMORY_REPORT_FIELD_NUMBER: _builtins.int
     SLICES_FIELD_NUMBER: _builtins.int
+    GROUPS_UPDATE_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def report(self) -> Global___Report: ...
     @_builtins.property
@@ -125,6 +127,8 @@ class NodeMessage(_message.Message):
     def memory_report(self) -> Global___MemoryReport: ...
     @_builtins.property
     def slices(self) -> Global___RateSlices: ...
+    @_builtins.property
+    def groups_update(self) -> Global___GroupsUpdate: ...
     def __init__(
         self,
         *,
@@ -135,22 +139,68 @@ class NodeMessage(_message.Message):
         access_update: Global___AccessUpdate | None = ...,
         memory_report: Global___MemoryReport | None = ...,
         slices: Global___RateSlices | None = ...,
+        groups_update: Global___GroupsUpdate | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["access_poll", b"access_poll", "access_update", b"access_update", "cluster_metadata", b"cluster_metadata", "memory_report", b"memory_report", "message", b"message", "order", b"order", "report", b"report", "slices", b"slices"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["access_poll", b"access_poll", "access_update", b"access_update", "cluster_metadata", b"cluster_metadata", "groups_update", b"groups_update", "memory_report", b"memory_report", "message", b"message", "order", b"order", "report", b"report", "slices", b"slices"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_poll", b"access_poll", "access_update", b"access_update", "cluster_metadata", b"cluster_metadata", "memory_report", b"memory_report", "message", b"message", "order", b"order", "report", b"report", "slices", b"slices"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_poll", b"access_poll", "access_update", b"access_update", "cluster_metadata", b"cluster_metadata", "groups_update", b"groups_update", "memory_report", b"memory_report", "message", b"message", "order", b"order", "report", b"report", "slices", b"slices"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["report", "order", "cluster_metadata", "access_poll", "access_update", "memory_report", "slices"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["report", "order", "cluster_metadata", "access_poll", "access_update", "memory_report", "slices", "groups_update"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
 Global___NodeMessage: _TypeAlias = NodeMessage  # noqa: Y015
 
 @_typing.final
+class GroupsUpdate(_message.Message):
+    """Level 9. From the placement leader to a node whose copy of a namespace's groups is behind."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    UPDATE_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    @_builtins.property
+    def update(self) -> _group_rules_pb2.GroupRulesUpdate: ...
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        update: _group_rules_pb2.GroupRulesUpdate | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["update", b"update"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "update", b"update"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GroupsUpdate: _TypeAlias = GroupsUpdate  # noqa: Y015
+
+@_typing.final
 class Report(_message.Message):
     """From every node to the nodes of the placement group: after every change, and twice a second."""
 
     DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class GroupsRevisionsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     INCARNATION_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
@@ -167,6 +217,7 @@ class Report(_message.Message):
     MACHINE_FIELD_NUMBER: _builtins.int
     REACHED_NODES_FIELD_NUMBER: _builtins.int
     UNSETTLED_RULES_FIELD_NUMBER: _builtins.int
+    GROUPS_REVISIONS_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     epoch: _builtins.int
     """Epoch of the map that the node uses."""
@@ -202,6 +253,10 @@ class Report(_message.Message):
     def unsettled_rules(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The namespaces whose rules for devices disagree with a key in a shard that it leads."""
 
+    @_builtins.property
+    def groups_revisions(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """Level 9. By namespace, the revision of its copy of the groups."""
+
     def __init__(
         self,
         *,
@@ -220,10 +275,11 @@ class Report(_message.Message):
         machine: _builtins.str = ...,
         reached_nodes: _builtins.int = ...,
         unsettled_rules: _abc.Iterable[_builtins.str] | None = ...,
+        groups_revisions: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "memory", b"memory", "spare_cpu_percent", b"spare_cpu_percent"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "incarnation", b"incarnation", "machine", b"machine", "memory", b"memory", "program_level", b"program_level", "reached_nodes", b"reached_nodes", "replicas", b"replicas", "slices", b"slices", "spare_cpu_percent", b"spare_cpu_percent", "stored_level", b"stored_level", "unsettled_rules", b"unsettled_rules", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "groups_revisions", b"groups_revisions", "incarnation", b"incarnation", "machine", b"machine", "memory", b"memory", "program_level", b"program_level", "reached_nodes", b"reached_nodes", "replicas", b"replicas", "slices", b"slices", "spare_cpu_percent", b"spare_cpu_percent", "stored_level", b"stored_level", "unsettled_rules", b"unsettled_rules", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spare_cpu_percent: _TypeAlias = _typing.Literal["spare_cpu_percent"]  # noqa: Y015
     _WhichOneofArgType__spare_cpu_percent: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent"]  # noqa: Y015
@@ -543,6 +599,7 @@ class ReplicaReport(_message.Message):
     CONFIRMED_EPOCH_FIELD_NUMBER: _builtins.int
     MEMORY_BYTES_FIELD_NUMBER: _builtins.int
     PERMANENT_BYTES_FIELD_NUMBER: _builtins.int
+    GROUPS_REVISION_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     leads: _builtins.bool
     """It leads its group and has applied every entry of earlier terms."""
@@ -575,6 +632,8 @@ class ReplicaReport(_message.Message):
     """The memory that its keys and queues take."""
     permanent_bytes: _builtins.int
     """The part of the shard's size that the keys without a TTL take. A placement leader of 0.7.0 ignores it."""
+    groups_revision: _builtins.int
+    """Level 9. The revision of the groups in its applied state."""
     @_builtins.property
     def queues(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.QueueFigures]:
         """One for each consumer."""
@@ -603,10 +662,11 @@ class ReplicaReport(_message.Message):
         confirmed_epoch: _builtins.int = ...,
         memory_bytes: _builtins.int = ...,
         permanent_bytes: _builtins.int = ...,
+        groups_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "confirmed_epoch", b"confirmed_epoch", "group", b"group", "has_own_snapshot", b"has_own_snapshot", "has_quorum", b"has_quorum", "hot_key", b"hot_key", "keys", b"keys", "leads", b"leads", "level", b"level", "max_aborted_plan", b"max_aborted_plan", "memory_bytes", b"memory_bytes", "middle", b"middle", "middle_by_load", b"middle_by_load", "operations_per_s", b"operations_per_s", "permanent_bytes", b"permanent_bytes", "queues", b"queues", "seal_index", b"seal_index", "seal_term", b"seal_term", "sealed", b"sealed", "size_bytes", b"size_bytes", "staleness_ms", b"staleness_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "confirmed_epoch", b"confirmed_epoch", "group", b"group", "groups_revision", b"groups_revision", "has_own_snapshot", b"has_own_snapshot", "has_quorum", b"has_quorum", "hot_key", b"hot_key", "keys", b"keys", "leads", b"leads", "level", b"level", "max_aborted_plan", b"max_aborted_plan", "memory_bytes", b"memory_bytes", "middle", b"middle", "middle_by_load", b"middle_by_load", "operations_per_s", b"operations_per_s", "permanent_bytes", b"permanent_bytes", "queues", b"queues", "seal_index", b"seal_index", "seal_term", b"seal_term", "sealed", b"sealed", "size_bytes", b"size_bytes", "staleness_ms", b"staleness_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1004,6 +1064,26 @@ class ClusterMetadata(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class GroupsRevisionsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     MAP_FIELD_NUMBER: _builtins.int
     NODES_FIELD_NUMBER: _builtins.int
     PLACEMENT_FIELD_NUMBER: _builtins.int
@@ -1012,6 +1092,7 @@ class ClusterMetadata(_message.Message):
     LEVEL_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     SPLITS_BY_SIZE_FIELD_NUMBER: _builtins.int
+    GROUPS_REVISIONS_FIELD_NUMBER: _builtins.int
     placement_group: _builtins.int
     """Id of the placement group. Each move gives it a higher one. 0: unknown."""
     level: _builtins.int
@@ -1029,6 +1110,10 @@ class ClusterMetadata(_message.Message):
 
     @_builtins.property
     def namespaces(self) -> _containers.RepeatedCompositeFieldContainer[Global___NamespaceMetadata]: ...
+    @_builtins.property
+    def groups_revisions(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """Level 9. By namespace, the revision of its groups when this was sent. An edit does not change the epoch."""
+
     def __init__(
         self,
         *,
@@ -1040,10 +1125,11 @@ class ClusterMetadata(_message.Message):
         level: _builtins.int = ...,
         incarnation: _builtins.int = ...,
         splits_by_size: _builtins.bool = ...,
+        groups_revisions: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["incarnation", b"incarnation", "level", b"level", "map", b"map", "namespaces", b"namespaces", "nodes", b"nodes", "placement", b"placement", "placement_group", b"placement_group", "splits_by_size", b"splits_by_size"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups_revisions", b"groups_revisions", "incarnation", b"incarnation", "level", b"level", "map", b"map", "namespaces", b"namespaces", "nodes", b"nodes", "placement", b"placement", "placement_group", b"placement_group", "splits_by_size", b"splits_by_size"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -12,72 +12,79 @@ from google.protobuf.internal import builder as _builder
 _sym_db = _symbol_database.Default()
 
 
+from holdfast.v1 import group_rules_pb2 as holdfast_dot_v1_dot_group__rules__pb2
 from holdfast.v1 import types_pb2 as holdfast_dot_v1_dot_types__pb2
 from holdfast_node.v1 import command_pb2 as holdfast__node_dot_v1_dot_command__pb2
 from holdfast_node.v1 import snapshot_pb2 as holdfast__node_dot_v1_dot_snapshot__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n holdfast_node/v1/placement.proto\x12\x10holdfast_node.v1\x1a\x17holdfast/v1/types.proto\x1a\x1eholdfast_node/v1/command.proto\x1a\x1fholdfast_node/v1/snapshot.proto\"\xff\x01\n\rPlacementNode\x12\n\n\x02id\x18\x01 \x01(\r\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0c\n\x04http\x18\x03 \x01(\t\x12\x0c\n\x04zone\x18\x04 \x01(\t\x12\x30\n\x06labels\x18\x05 \x03(\x0b\x32 .holdfast_node.v1.PlacementLabel\x12\x0e\n\x06weight\x18\x06 \x01(\r\x12\x13\n\x0bincarnation\x18\x07 \x01(\x06\x12\x19\n\x11\x63ordoned_until_ms\x18\x08 \x01(\x04\x12\x10\n\x08\x64raining\x18\t \x01(\x08\x12\x10\n\x08\x65xpected\x18\n \x01(\x08\x12\x0c\n\x04gone\x18\x0b \x01(\x08\x12\x11\n\tpeer_port\x18\x0c \x01(\r\"-\n\x0ePlacementLabel\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\"\xbd\x03\n\x12PlacementNamespace\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x14\n\x0c\x62udget_bytes\x18\x02 \x01(\x04\x12\x10\n\x08\x65viction\x18\x03 \x01(\r\x12\x12\n\nstrict_ttl\x18\x04 \x01(\x08\x12\x10\n\x08replicas\x18\x05 \x01(\r\x12\x12\n\nunit_parts\x18\x06 \x01(\r\x12\x16\n\x0eunit_separator\x18\x07 \x01(\x0c\x12\x0e\n\x06hashed\x18\x08 \x01(\x08\x12,\n\x06limits\x18\t \x01(\x0b\x32\x1c.holdfast.v1.NamespaceLimits\x12\x17\n\x0f\x65viction_policy\x18\n \x01(\t\x12(\n\tconsumers\x18\x0b \x03(\x0b\x32\x15.holdfast.v1.Consumer\x12#\n\x06mirror\x18\x0f \x01(\x0b\x32\x13.holdfast.v1.Mirror\x12\x0c\n\x04home\x18\x10 \x01(\x07\x12\x0e\n\x06leases\x18\x11 \x01(\x08\x12\x14\n\x0cuncompressed\x18\x12 \x01(\x08\x12.\n\x0c\x64\x65vice_rules\x18\x13 \x01(\x0b\x32\x18.holdfast.v1.DeviceRules\x12\x15\n\rindexed_paths\x18\x14 \x03(\t\"\x9d\x01\n\x0ePlacementShard\x12\r\n\x05group\x18\x01 \x01(\x04\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\r\n\x05start\x18\x03 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x04 \x01(\x0c\x12\x10\n\x08replicas\x18\x05 \x03(\r\x12\r\n\x05\x65poch\x18\x06 \x01(\x04\x12\x0c\n\x04plan\x18\x07 \x01(\x04\x12\x10\n\x08split_ms\x18\x08 \x01(\x04\x12\x0c\n\x04kept\x18\t \x01(\x08\"\x8d\x02\n\rPlacementPlan\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04kind\x18\x02 \x01(\r\x12\x11\n\tnamespace\x18\x03 \x01(\t\x12\x30\n\x07sources\x18\x04 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPart\x12\x30\n\x07targets\x18\x05 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPart\x12\r\n\x05phase\x18\x06 \x01(\r\x12\x0e\n\x06reason\x18\x07 \x01(\t\x12\x12\n\ncreated_ms\x18\x08 \x01(\x04\x12\x10\n\x08\x65nded_ms\x18\t \x01(\x04\x12\x15\n\rwhy_cancelled\x18\n \x01(\t\x12\x0f\n\x07\x62y_hand\x18\x0b \x01(\x08\"L\n\rPlacementPart\x12\r\n\x05group\x18\x01 \x01(\x04\x12\r\n\x05start\x18\x02 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x03 \x01(\x0c\x12\x10\n\x08replicas\x18\x04 \x03(\r\"\xd6\x01\n\x11PlacementPlanning\x12\x0e\n\x06paused\x18\x01 \x03(\r\x12\x13\n\x0bsplit_bytes\x18\x02 \x01(\x04\x12\x13\n\x0bmerge_bytes\x18\x03 \x01(\x04\x12\x11\n\tplans_max\x18\x04 \x01(\r\x12\x18\n\x10\x63opy_bytes_per_s\x18\x05 \x01(\x04\x12\x18\n\x10replace_after_ms\x18\x06 \x01(\x04\x12\x14\n\x0c\x62usy_percent\x18\x07 \x01(\r\x12\x14\n\x0cidle_percent\x18\x08 \x01(\r\x12\x14\n\x0cskew_percent\x18\t \x01(\r\"\x92\x02\n\x12PlacementBootstrap\x12.\n\x05nodes\x18\x01 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementNode\x12\x38\n\nnamespaces\x18\x02 \x03(\x0b\x32$.holdfast_node.v1.PlacementNamespace\x12\x30\n\x06shards\x18\x03 \x03(\x0b\x32 .holdfast_node.v1.PlacementShard\x12\x10\n\x08replicas\x18\x04 \x03(\r\x12\r\n\x05level\x18\x05 \x01(\r\x12\x13\n\x0bincarnation\x18\x06 \x01(\x04\x12\x16\n\x0e\x61waits_restore\x18\x07 \x01(\x08\x12\x12\n\nhas_rights\x18\x08 \x01(\x08\"0\n\x12PlacementAccessRow\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c\"\\\n\x15PlacementChangeAccess\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\x32\n\x04rows\x18\x02 \x03(\x0b\x32$.holdfast_node.v1.PlacementAccessRow\"3\n\x13PlacementRaiseLevel\x12\r\n\x05level\x18\x01 \x01(\r\x12\r\n\x05nodes\x18\x02 \x03(\r\"\xcf\x01\n\x11PlacementJoinNode\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0c\n\x04http\x18\x03 \x01(\t\x12\x0c\n\x04zone\x18\x04 \x01(\t\x12\x30\n\x06labels\x18\x05 \x03(\x0b\x32 .holdfast_node.v1.PlacementLabel\x12\x0e\n\x06weight\x18\x06 \x01(\r\x12\x13\n\x0bincarnation\x18\x07 \x01(\x06\x12\x15\n\rprogram_level\x18\x08 \x01(\r\x12\x11\n\tpeer_port\x18\t \x01(\r\"s\n\x10PlacementAddNode\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0c\n\x04zone\x18\x02 \x01(\t\x12\x30\n\x06labels\x18\x03 \x03(\x0b\x32 .holdfast_node.v1.PlacementLabel\x12\x0e\n\x06weight\x18\x04 \x01(\r\"\x81\x02\n\x10PlacementSetNode\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\x1e\n\x11\x63ordoned_until_ms\x18\x02 \x01(\x04H\x00\x88\x01\x01\x12\x15\n\x08\x64raining\x18\x03 \x01(\x08H\x01\x88\x01\x01\x12\x13\n\x06weight\x18\x04 \x01(\rH\x02\x88\x01\x01\x12\x11\n\x04zone\x18\x05 \x01(\tH\x03\x88\x01\x01\x12\x34\n\nset_labels\x18\x06 \x03(\x0b\x32 .holdfast_node.v1.PlacementLabel\x12\x13\n\x0b\x64rop_labels\x18\x07 \x03(\tB\x14\n\x12_cordoned_until_msB\x0b\n\t_drainingB\t\n\x07_weightB\x07\n\x05_zone\"#\n\x13PlacementRemoveNode\x12\x0c\n\x04node\x18\x01 \x01(\r\"\x95\x01\n\x18PlacementCreateNamespace\x12\x37\n\tnamespace\x18\x01 \x01(\x0b\x32$.holdfast_node.v1.PlacementNamespace\x12/\n\x06shards\x18\x02 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPart\x12\x0f\n\x07replace\x18\x03 \x01(\x08\"\x93\x05\n\x15PlacementSetNamespace\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x19\n\x0c\x62udget_bytes\x18\x02 \x01(\x04H\x00\x88\x01\x01\x12\x15\n\x08\x65viction\x18\x03 \x01(\rH\x01\x88\x01\x01\x12\x17\n\nstrict_ttl\x18\x04 \x01(\x08H\x02\x88\x01\x01\x12\x15\n\x08replicas\x18\x05 \x01(\rH\x03\x88\x01\x01\x12,\n\x06limits\x18\x06 \x01(\x0b\x32\x1c.holdfast.v1.NamespaceLimits\x12\x1c\n\x0f\x65viction_policy\x18\x07 \x01(\tH\x04\x88\x01\x01\x12+\n\x0cset_consumer\x18\x08 \x01(\x0b\x32\x15.holdfast.v1.Consumer\x12\x1a\n\rdrop_consumer\x18\t \x01(\tH\x05\x88\x01\x01\x12#\n\x06mirror\x18\x0f \x01(\x0b\x32\x13.holdfast.v1.Mirror\x12&\n\tif_mirror\x18\x10 \x01(\x0b\x32\x13.holdfast.v1.Mirror\x12\x11\n\x04home\x18\x11 \x01(\x07H\x06\x88\x01\x01\x12\x13\n\x06leases\x18\x12 \x01(\x08H\x07\x88\x01\x01\x12\x19\n\x0cuncompressed\x18\x13 \x01(\x08H\x08\x88\x01\x01\x12.\n\x0c\x64\x65vice_rules\x18\x14 \x01(\x0b\x32\x18.holdfast.v1.DeviceRules\x12\x30\n\rindexed_paths\x18\x15 \x01(\x0b\x32\x19.holdfast.v1.IndexedPathsB\x0f\n\r_budget_bytesB\x0b\n\t_evictionB\r\n\x0b_strict_ttlB\x0b\n\t_replicasB\x12\n\x10_eviction_policyB\x10\n\x0e_drop_consumerB\x07\n\x05_homeB\t\n\x07_leasesB\x0f\n\r_uncompressed\"(\n\x18PlacementDeleteNamespace\x12\x0c\n\x04name\x18\x01 \x01(\t\"\xa6\x01\n\x12PlacementStartPlan\x12\x0c\n\x04kind\x18\x01 \x01(\r\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x0f\n\x07sources\x18\x03 \x03(\x04\x12\x30\n\x07targets\x18\x04 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPart\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x0f\n\x07when_ms\x18\x06 \x01(\x04\x12\x0f\n\x07\x62y_hand\x18\x07 \x01(\x08\"d\n\x10PlacementAdvance\x12\x0c\n\x04plan\x18\x01 \x01(\x04\x12\x12\n\nfrom_phase\x18\x02 \x01(\r\x12\x10\n\x08to_phase\x18\x03 \x01(\r\x12\x0f\n\x07when_ms\x18\x04 \x01(\x04\x12\x0b\n\x03why\x18\x05 \x01(\t\"A\n\x13PlacementCancelPlan\x12\x0c\n\x04plan\x18\x01 \x01(\x04\x12\x0b\n\x03why\x18\x02 \x01(\t\x12\x0f\n\x07when_ms\x18\x03 \x01(\x04\"j\n\x14PlacementSetPlanning\x12\r\n\x05pause\x18\x01 \x03(\r\x12\x0e\n\x06resume\x18\x02 \x03(\r\x12\x33\n\x06limits\x18\x03 \x01(\x0b\x32#.holdfast_node.v1.PlacementPlanning\"5\n\rPlacementSeal\x12$\n\x04seal\x18\x01 \x01(\x0b\x32\x16.holdfast_node.v1.Seal\"\x1e\n\x0ePlacementAbort\x12\x0c\n\x04plan\x18\x01 \x01(\x04\"\xab\x01\n\x0ePlacementChunk\x12/\n\x04head\x18\x01 \x01(\x0b\x32\x1f.holdfast_node.v1.PlacementHeadH\x00\x12/\n\x04rows\x18\x02 \x01(\x0b\x32\x1f.holdfast_node.v1.PlacementRowsH\x00\x12/\n\x04tail\x18\x03 \x01(\x0b\x32\x1f.holdfast_node.v1.PlacementTailH\x00\x42\x06\n\x04part\"\xda\x02\n\rPlacementHead\x12\x0e\n\x06\x66ormat\x18\x01 \x01(\r\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x11\n\tnext_node\x18\x03 \x01(\r\x12\x12\n\nnext_group\x18\x04 \x01(\x04\x12\x11\n\tnext_plan\x18\x05 \x01(\x04\x12\x35\n\x08planning\x18\x06 \x01(\x0b\x32#.holdfast_node.v1.PlacementPlanning\x12\x33\n\tplacement\x18\x08 \x01(\x0b\x32 .holdfast_node.v1.PlacementShard\x12(\n\x06sealed\x18\t \x01(\x0b\x32\x18.holdfast_node.v1.Sealed\x12\x18\n\x10max_aborted_plan\x18\n \x01(\x04\x12\r\n\x05level\x18\x0b \x01(\r\x12\x13\n\x0bincarnation\x18\x0c \x01(\x04\x12\x16\n\x0e\x61\x63\x63\x65ss_changes\x18\r \x01(\x04J\x04\x08\x07\x10\x08\"\x91\x02\n\rPlacementRows\x12.\n\x05nodes\x18\x01 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementNode\x12\x38\n\nnamespaces\x18\x02 \x03(\x0b\x32$.holdfast_node.v1.PlacementNamespace\x12\x30\n\x06shards\x18\x03 \x03(\x0b\x32 .holdfast_node.v1.PlacementShard\x12.\n\x05plans\x18\x04 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPlan\x12\x34\n\x06\x61\x63\x63\x65ss\x18\x05 \x03(\x0b\x32$.holdfast_node.v1.PlacementAccessRow\"-\n\rPlacementTail\x12\x0c\n\x04rows\x18\x01 \x01(\x04\x12\x0e\n\x06sha256\x18\x02 \x01(\x0c\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n holdfast_node/v1/placement.proto\x12\x10holdfast_node.v1\x1a\x1dholdfast/v1/group_rules.proto\x1a\x17holdfast/v1/types.proto\x1a\x1eholdfast_node/v1/command.proto\x1a\x1fholdfast_node/v1/snapshot.proto\"\xff\x01\n\rPlacementNode\x12\n\n\x02id\x18\x01 \x01(\r\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0c\n\x04http\x18\x03 \x01(\t\x12\x0c\n\x04zone\x18\x04 \x01(\t\x12\x30\n\x06labels\x18\x05 \x03(\x0b\x32 .holdfast_node.v1.PlacementLabel\x12\x0e\n\x06weight\x18\x06 \x01(\r\x12\x13\n\x0bincarnation\x18\x07 \x01(\x06\x12\x19\n\x11\x63ordoned_until_ms\x18\x08 \x01(\x04\x12\x10\n\x08\x64raining\x18\t \x01(\x08\x12\x10\n\x08\x65xpected\x18\n \x01(\x08\x12\x0c\n\x04gone\x18\x0b \x01(\x08\x12\x11\n\tpeer_port\x18\x0c \x01(\r\"-\n\x0ePlacementLabel\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\"\xbd\x03\n\x12PlacementNamespace\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x14\n\x0c\x62udget_bytes\x18\x02 \x01(\x04\x12\x10\n\x08\x65viction\x18\x03 \x01(\r\x12\x12\n\nstrict_ttl\x18\x04 \x01(\x08\x12\x10\n\x08replicas\x18\x05 \x01(\r\x12\x12\n\nunit_parts\x18\x06 \x01(\r\x12\x16\n\x0eunit_separator\x18\x07 \x01(\x0c\x12\x0e\n\x06hashed\x18\x08 \x01(\x08\x12,\n\x06limits\x18\t \x01(\x0b\x32\x1c.holdfast.v1.NamespaceLimits\x12\x17\n\x0f\x65viction_policy\x18\n \x01(\t\x12(\n\tconsumers\x18\x0b \x03(\x0b\x32\x15.holdfast.v1.Consumer\x12#\n\x06mirror\x18\x0f \x01(\x0b\x32\x13.holdfast.v1.Mirror\x12\x0c\n\x04home\x18\x10 \x01(\x07\x12\x0e\n\x06leases\x18\x11 \x01(\x08\x12\x14\n\x0cuncompressed\x18\x12 \x01(\x08\x12.\n\x0c\x64\x65vice_rules\x18\x13 \x01(\x0b\x32\x18.holdfast.v1.DeviceRules\x12\x15\n\rindexed_paths\x18\x14 \x03(\t\"\x9d\x01\n\x0ePlacementShard\x12\r\n\x05group\x18\x01 \x01(\x04\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\r\n\x05start\x18\x03 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x04 \x01(\x0c\x12\x10\n\x08replicas\x18\x05 \x03(\r\x12\r\n\x05\x65poch\x18\x06 \x01(\x04\x12\x0c\n\x04plan\x18\x07 \x01(\x04\x12\x10\n\x08split_ms\x18\x08 \x01(\x04\x12\x0c\n\x04kept\x18\t \x01(\x08\"\x8d\x02\n\rPlacementPlan\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04kind\x18\x02 \x01(\r\x12\x11\n\tnamespace\x18\x03 \x01(\t\x12\x30\n\x07sources\x18\x04 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPart\x12\x30\n\x07targets\x18\x05 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPart\x12\r\n\x05phase\x18\x06 \x01(\r\x12\x0e\n\x06reason\x18\x07 \x01(\t\x12\x12\n\ncreated_ms\x18\x08 \x01(\x04\x12\x10\n\x08\x65nded_ms\x18\t \x01(\x04\x12\x15\n\rwhy_cancelled\x18\n \x01(\t\x12\x0f\n\x07\x62y_hand\x18\x0b \x01(\x08\"L\n\rPlacementPart\x12\r\n\x05group\x18\x01 \x01(\x04\x12\r\n\x05start\x18\x02 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x03 \x01(\x0c\x12\x10\n\x08replicas\x18\x04 \x03(\r\"\xd6\x01\n\x11PlacementPlanning\x12\x0e\n\x06paused\x18\x01 \x03(\r\x12\x13\n\x0bsplit_bytes\x18\x02 \x01(\x04\x12\x13\n\x0bmerge_bytes\x18\x03 \x01(\x04\x12\x11\n\tplans_max\x18\x04 \x01(\r\x12\x18\n\x10\x63opy_bytes_per_s\x18\x05 \x01(\x04\x12\x18\n\x10replace_after_ms\x18\x06 \x01(\x04\x12\x14\n\x0c\x62usy_percent\x18\x07 \x01(\r\x12\x14\n\x0cidle_percent\x18\x08 \x01(\r\x12\x14\n\x0cskew_percent\x18\t \x01(\r\"\x92\x02\n\x12PlacementBootstrap\x12.\n\x05nodes\x18\x01 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementNode\x12\x38\n\nnamespaces\x18\x02 \x03(\x0b\x32$.holdfast_node.v1.PlacementNamespace\x12\x30\n\x06shards\x18\x03 \x03(\x0b\x32 .holdfast_node.v1.PlacementShard\x12\x10\n\x08replicas\x18\x04 \x03(\r\x12\r\n\x05level\x18\x05 \x01(\r\x12\x13\n\x0bincarnation\x18\x06 \x01(\x04\x12\x16\n\x0e\x61waits_restore\x18\x07 \x01(\x08\x12\x12\n\nhas_rights\x18\x08 \x01(\x08\"0\n\x12PlacementAccessRow\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c\"\\\n\x15PlacementChangeAccess\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\x32\n\x04rows\x18\x02 \x03(\x0b\x32$.holdfast_node.v1.PlacementAccessRow\"3\n\x13PlacementRaiseLevel\x12\r\n\x05level\x18\x01 \x01(\r\x12\r\n\x05nodes\x18\x02 \x03(\r\"\xcf\x01\n\x11PlacementJoinNode\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0c\n\x04http\x18\x03 \x01(\t\x12\x0c\n\x04zone\x18\x04 \x01(\t\x12\x30\n\x06labels\x18\x05 \x03(\x0b\x32 .holdfast_node.v1.PlacementLabel\x12\x0e\n\x06weight\x18\x06 \x01(\r\x12\x13\n\x0bincarnation\x18\x07 \x01(\x06\x12\x15\n\rprogram_level\x18\x08 \x01(\r\x12\x11\n\tpeer_port\x18\t \x01(\r\"s\n\x10PlacementAddNode\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0c\n\x04zone\x18\x02 \x01(\t\x12\x30\n\x06labels\x18\x03 \x03(\x0b\x32 .holdfast_node.v1.PlacementLabel\x12\x0e\n\x06weight\x18\x04 \x01(\r\"\x81\x02\n\x10PlacementSetNode\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\x1e\n\x11\x63ordoned_until_ms\x18\x02 \x01(\x04H\x00\x88\x01\x01\x12\x15\n\x08\x64raining\x18\x03 \x01(\x08H\x01\x88\x01\x01\x12\x13\n\x06weight\x18\x04 \x01(\rH\x02\x88\x01\x01\x12\x11\n\x04zone\x18\x05 \x01(\tH\x03\x88\x01\x01\x12\x34\n\nset_labels\x18\x06 \x03(\x0b\x32 .holdfast_node.v1.PlacementLabel\x12\x13\n\x0b\x64rop_labels\x18\x07 \x03(\tB\x14\n\x12_cordoned_until_msB\x0b\n\t_drainingB\t\n\x07_weightB\x07\n\x05_zone\"#\n\x13PlacementRemoveNode\x12\x0c\n\x04node\x18\x01 \x01(\r\"\x95\x01\n\x18PlacementCreateNamespace\x12\x37\n\tnamespace\x18\x01 \x01(\x0b\x32$.holdfast_node.v1.PlacementNamespace\x12/\n\x06shards\x18\x02 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPart\x12\x0f\n\x07replace\x18\x03 \x01(\x08\"\x93\x05\n\x15PlacementSetNamespace\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x19\n\x0c\x62udget_bytes\x18\x02 \x01(\x04H\x00\x88\x01\x01\x12\x15\n\x08\x65viction\x18\x03 \x01(\rH\x01\x88\x01\x01\x12\x17\n\nstrict_ttl\x18\x04 \x01(\x08H\x02\x88\x01\x01\x12\x15\n\x08replicas\x18\x05 \x01(\rH\x03\x88\x01\x01\x12,\n\x06limits\x18\x06 \x01(\x0b\x32\x1c.holdfast.v1.NamespaceLimits\x12\x1c\n\x0f\x65viction_policy\x18\x07 \x01(\tH\x04\x88\x01\x01\x12+\n\x0cset_consumer\x18\x08 \x01(\x0b\x32\x15.holdfast.v1.Consumer\x12\x1a\n\rdrop_consumer\x18\t \x01(\tH\x05\x88\x01\x01\x12#\n\x06mirror\x18\x0f \x01(\x0b\x32\x13.holdfast.v1.Mirror\x12&\n\tif_mirror\x18\x10 \x01(\x0b\x32\x13.holdfast.v1.Mirror\x12\x11\n\x04home\x18\x11 \x01(\x07H\x06\x88\x01\x01\x12\x13\n\x06leases\x18\x12 \x01(\x08H\x07\x88\x01\x01\x12\x19\n\x0cuncompressed\x18\x13 \x01(\x08H\x08\x88\x01\x01\x12.\n\x0c\x64\x65vice_rules\x18\x14 \x01(\x0b\x32\x18.holdfast.v1.DeviceRules\x12\x30\n\rindexed_paths\x18\x15 \x01(\x0b\x32\x19.holdfast.v1.IndexedPathsB\x0f\n\r_budget_bytesB\x0b\n\t_evictionB\r\n\x0b_strict_ttlB\x0b\n\t_replicasB\x12\n\x10_eviction_policyB\x10\n\x0e_drop_consumerB\x07\n\x05_homeB\t\n\x07_leasesB\x0f\n\r_uncompressed\"J\n\x13PlacementEditGroups\x12\x0c\n\x04name\x18\x01 \x01(\t\x12%\n\x05rules\x18\x02 \x03(\x0b\x32\x16.holdfast.v1.GroupRule\"u\n\x12PlacementSetGroups\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\'\n\x06groups\x18\x02 \x01(\x0b\x32\x17.holdfast.v1.GroupRules\x12\x18\n\x0bif_revision\x18\x03 \x01(\x04H\x00\x88\x01\x01\x42\x0e\n\x0c_if_revision\"(\n\x18PlacementDeleteNamespace\x12\x0c\n\x04name\x18\x01 \x01(\t\"\xa6\x01\n\x12PlacementStartPlan\x12\x0c\n\x04kind\x18\x01 \x01(\r\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x0f\n\x07sources\x18\x03 \x03(\x04\x12\x30\n\x07targets\x18\x04 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPart\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x0f\n\x07when_ms\x18\x06 \x01(\x04\x12\x0f\n\x07\x62y_hand\x18\x07 \x01(\x08\"d\n\x10PlacementAdvance\x12\x0c\n\x04plan\x18\x01 \x01(\x04\x12\x12\n\nfrom_phase\x18\x02 \x01(\r\x12\x10\n\x08to_phase\x18\x03 \x01(\r\x12\x0f\n\x07when_ms\x18\x04 \x01(\x04\x12\x0b\n\x03why\x18\x05 \x01(\t\"A\n\x13PlacementCancelPlan\x12\x0c\n\x04plan\x18\x01 \x01(\x04\x12\x0b\n\x03why\x18\x02 \x01(\t\x12\x0f\n\x07when_ms\x18\x03 \x01(\x04\"j\n\x14PlacementSetPlanning\x12\r\n\x05pause\x18\x01 \x03(\r\x12\x0e\n\x06resume\x18\x02 \x03(\r\x12\x33\n\x06limits\x18\x03 \x01(\x0b\x32#.holdfast_node.v1.PlacementPlanning\"5\n\rPlacementSeal\x12$\n\x04seal\x18\x01 \x01(\x0b\x32\x16.holdfast_node.v1.Seal\"\x1e\n\x0ePlacementAbort\x12\x0c\n\x04plan\x18\x01 \x01(\x04\"\xab\x01\n\x0ePlacementChunk\x12/\n\x04head\x18\x01 \x01(\x0b\x32\x1f.holdfast_node.v1.PlacementHeadH\x00\x12/\n\x04rows\x18\x02 \x01(\x0b\x32\x1f.holdfast_node.v1.PlacementRowsH\x00\x12/\n\x04tail\x18\x03 \x01(\x0b\x32\x1f.holdfast_node.v1.PlacementTailH\x00\x42\x06\n\x04part\"\xf3\x02\n\rPlacementHead\x12\x0e\n\x06\x66ormat\x18\x01 \x01(\r\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x11\n\tnext_node\x18\x03 \x01(\r\x12\x12\n\nnext_group\x18\x04 \x01(\x04\x12\x11\n\tnext_plan\x18\x05 \x01(\x04\x12\x35\n\x08planning\x18\x06 \x01(\x0b\x32#.holdfast_node.v1.PlacementPlanning\x12\x33\n\tplacement\x18\x08 \x01(\x0b\x32 .holdfast_node.v1.PlacementShard\x12(\n\x06sealed\x18\t \x01(\x0b\x32\x18.holdfast_node.v1.Sealed\x12\x18\n\x10max_aborted_plan\x18\n \x01(\x04\x12\r\n\x05level\x18\x0b \x01(\r\x12\x13\n\x0bincarnation\x18\x0c \x01(\x04\x12\x16\n\x0e\x61\x63\x63\x65ss_changes\x18\r \x01(\x04\x12\x17\n\x0fgroups_revision\x18\x0e \x01(\x04J\x04\x08\x07\x10\x08\"\xc4\x02\n\rPlacementRows\x12.\n\x05nodes\x18\x01 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementNode\x12\x38\n\nnamespaces\x18\x02 \x03(\x0b\x32$.holdfast_node.v1.PlacementNamespace\x12\x30\n\x06shards\x18\x03 \x03(\x0b\x32 .holdfast_node.v1.PlacementShard\x12.\n\x05plans\x18\x04 \x03(\x0b\x32\x1f.holdfast_node.v1.PlacementPlan\x12\x34\n\x06\x61\x63\x63\x65ss\x18\x05 \x03(\x0b\x32$.holdfast_node.v1.PlacementAccessRow\x12\x31\n\x06groups\x18\x06 \x03(\x0b\x32!.holdfast_node.v1.PlacementGroups\"H\n\x0fPlacementGroups\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\'\n\x06groups\x18\x02 \x01(\x0b\x32\x17.holdfast.v1.GroupRules\"-\n\rPlacementTail\x12\x0c\n\x04rows\x18\x01 \x01(\x04\x12\x0e\n\x06sha256\x18\x02 \x01(\x0c\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'holdfast_node.v1.placement_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_PLACEMENTNODE']._serialized_start=145
-  _globals['_PLACEMENTNODE']._serialized_end=400
-  _globals['_PLACEMENTLABEL']._serialized_start=402
-  _globals['_PLACEMENTLABEL']._serialized_end=447
-  _globals['_PLACEMENTNAMESPACE']._serialized_start=450
-  _globals['_PLACEMENTNAMESPACE']._serialized_end=895
-  _globals['_PLACEMENTSHARD']._serialized_start=898
-  _globals['_PLACEMENTSHARD']._serialized_end=1055
-  _globals['_PLACEMENTPLAN']._serialized_start=1058
-  _globals['_PLACEMENTPLAN']._serialized_end=1327
-  _globals['_PLACEMENTPART']._serialized_start=1329
-  _globals['_PLACEMENTPART']._serialized_end=1405
-  _globals['_PLACEMENTPLANNING']._serialized_start=1408
-  _globals['_PLACEMENTPLANNING']._serialized_end=1622
-  _globals['_PLACEMENTBOOTSTRAP']._serialized_start=1625
-  _globals['_PLACEMENTBOOTSTRAP']._serialized_end=1899
-  _globals['_PLACEMENTACCESSROW']._serialized_start=1901
-  _globals['_PLACEMENTACCESSROW']._serialized_end=1949
-  _globals['_PLACEMENTCHANGEACCESS']._serialized_start=1951
-  _globals['_PLACEMENTCHANGEACCESS']._serialized_end=2043
-  _globals['_PLACEMENTRAISELEVEL']._serialized_start=2045
-  _globals['_PLACEMENTRAISELEVEL']._serialized_end=2096
-  _globals['_PLACEMENTJOINNODE']._serialized_start=2099
-  _globals['_PLACEMENTJOINNODE']._serialized_end=2306
-  _globals['_PLACEMENTADDNODE']._serialized_start=2308
-  _globals['_PLACEMENTADDNODE']._serialized_end=2423
-  _globals['_PLACEMENTSETNODE']._serialized_start=2426
-  _globals['_PLACEMENTSETNODE']._serialized_end=2683
-  _globals['_PLACEMENTREMOVENODE']._serialized_start=2685
-  _globals['_PLACEMENTREMOVENODE']._serialized_end=2720
-  _globals['_PLACEMENTCREATENAMESPACE']._serialized_start=2723
-  _globals['_PLACEMENTCREATENAMESPACE']._serialized_end=2872
-  _globals['_PLACEMENTSETNAMESPACE']._serialized_start=2875
-  _globals['_PLACEMENTSETNAMESPACE']._serialized_end=3534
-  _globals['_PLACEMENTDELETENAMESPACE']._serialized_start=3536
-  _globals['_PLACEMENTDELETENAMESPACE']._serialized_end=3576
-  _globals['_PLACEMENTSTARTPLAN']._serialized_start=3579
-  _globals['_PLACEMENTSTARTPLAN']._serialized_end=3745
-  _globals['_PLACEMENTADVANCE']._serialized_start=3747
-  _globals['_PLACEMENTADVANCE']._serialized_end=3847
-  _globals['_PLACEMENTCANCELPLAN']._serialized_start=3849
-  _globals['_PLACEMENTCANCELPLAN']._serialized_end=3914
-  _globals['_PLACEMENTSETPLANNING']._serialized_start=3916
-  _globals['_PLACEMENTSETPLANNING']._serialized_end=4022
-  _globals['_PLACEMENTSEAL']._serialized_start=4024
-  _globals['_PLACEMENTSEAL']._serialized_end=4077
-  _globals['_PLACEMENTABORT']._serialized_start=4079
-  _globals['_PLACEMENTABORT']._serialized_end=4109
-  _globals['_PLACEMENTCHUNK']._serialized_start=4112
-  _globals['_PLACEMENTCHUNK']._serialized_end=4283
-  _globals['_PLACEMENTHEAD']._serialized_start=4286
-  _globals['_PLACEMENTHEAD']._serialized_end=4632
-  _globals['_PLACEMENTROWS']._serialized_start=4635
-  _globals['_PLACEMENTROWS']._serialized_end=4908
-  _globals['_PLACEMENTTAIL']._serialized_start=4910
-  _globals['_PLACEMENTTAIL']._serialized_end=4955
+  _globals['_PLACEMENTNODE']._serialized_start=176
+  _globals['_PLACEMENTNODE']._serialized_end=431
+  _globals['_PLACEMENTLABEL']._serialized_start=433
+  _globals['_PLACEMENTLABEL']._serialized_end=478
+  _globals['_PLACEMENTNAMESPACE']._serialized_start=481
+  _globals['_PLACEMENTNAMESPACE']._serialized_end=926
+  _globals['_PLACEMENTSHARD']._serialized_start=929
+  _globals['_PLACEMENTSHARD']._serialized_end=1086
+  _globals['_PLACEMENTPLAN']._serialized_start=1089
+  _globals['_PLACEMENTPLAN']._serialized_end=1358
+  _globals['_PLACEMENTPART']._serialized_start=1360
+  _globals['_PLACEMENTPART']._serialized_end=1436
+  _globals['_PLACEMENTPLANNING']._serialized_start=1439
+  _globals['_PLACEMENTPLANNING']._serialized_end=1653
+  _globals['_PLACEMENTBOOTSTRAP']._serialized_start=1656
+  _globals['_PLACEMENTBOOTSTRAP']._serialized_end=1930
+  _globals['_PLACEMENTACCESSROW']._serialized_start=1932
+  _globals['_PLACEMENTACCESSROW']._serialized_end=1980
+  _globals['_PLACEMENTCHANGEACCESS']._serialized_start=1982
+  _globals['_PLACEMENTCHANGEACCESS']._serialized_end=2074
+  _globals['_PLACEMENTRAISELEVEL']._serialized_start=2076
+  _globals['_PLACEMENTRAISELEVEL']._serialized_end=2127
+  _globals['_PLACEMENTJOINNODE']._serialized_start=2130
+  _globals['_PLACEMENTJOINNODE']._serialized_end=2337
+  _globals['_PLACEMENTADDNODE']._serialized_start=2339
+  _globals['_PLACEMENTADDNODE']._serialized_end=2454
+  _globals['_PLACEMENTSETNODE']._serialized_start=2457
+  _globals['_PLACEMENTSETNODE']._serialized_end=2714
+  _globals['_PLACEMENTREMOVENODE']._serialized_start=2716
+  _globals['_PLACEMENTREMOVENODE']._serialized_end=2751
+  _globals['_PLACEMENTCREATENAMESPACE']._serialized_start=2754
+  _globals['_PLACEMENTCREATENAMESPACE']._serialized_end=2903
+  _globals['_PLACEMENTSETNAMESPACE']._serialized_start=2906
+  _globals['_PLACEMENTSETNAMESPACE']._serialized_end=3565
+  _globals['_PLACEMENTEDITGROUPS']._serialized_start=3567
+  _globals['_PLACEMENTEDITGROUPS']._serialized_end=3641
+  _globals['_PLACEMENTSETGROUPS']._serialized_start=3643
+  _globals['_PLACEMENTSETGROUPS']._serialized_end=3760
+  _globals['_PLACEMENTDELETENAMESPACE']._serialized_start=3762
+  _globals['_PLACEMENTDELETENAMESPACE']._serialized_end=3802
+  _globals['_PLACEMENTSTARTPLAN']._serialized_start=3805
+  _globals['_PLACEMENTSTARTPLAN']._serialized_end=3971
+  _globals['_PLACEMENTADVANCE']._serialized_start=3973
+  _globals['_PLACEMENTADVANCE']._serialized_end=4073
+  _globals['_PLACEMENTCANCELPLAN']._serialized_start=4075
+  _globals['_PLACEMENTCANCELPLAN']._serialized_end=4140
+  _globals['_PLACEMENTSETPLANNING']._serialized_start=4142
+  _globals['_PLACEMENTSETPLANNING']._serialized_end=4248
+  _globals['_PLACEMENTSEAL']._serialized_start=4250
+  _globals['_PLACEMENTSEAL']._serialized_end=4303
+  _globals['_PLACEMENTABORT']._serialized_start=4305
+  _globals['_PLACEMENTABORT']._serialized_end=4335
+  _globals['_PLACEMENTCHUNK']._serialized_start=4338
+  _globals['_PLACEMENTCHUNK']._serialized_end=4509
+  _globals['_PLACEMENTHEAD']._serialized_start=4512
+  _globals['_PLACEMENTHEAD']._serialized_end=4883
+  _globals['_PLACEMENTROWS']._serialized_start=4886
+  _globals['_PLACEMENTROWS']._serialized_end=5210
+  _globals['_PLACEMENTGROUPS']._serialized_start=5212
+  _globals['_PLACEMENTGROUPS']._serialized_end=5284
+  _globals['_PLACEMENTTAIL']._serialized_start=5286
+  _globals['_PLACEMENTTAIL']._serialized_end=5331
 # @@protoc_insertion_point(module_scope)

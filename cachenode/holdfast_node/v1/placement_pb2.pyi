@@ -7,7 +7,8 @@ The entries in the log of the placement group, each in this container:
 
 kind 1 Bootstrap, 2 JoinNode, 3 AddNode, 4 SetNode, 5 RemoveNode, 6 CreateNamespace, 7 SetNamespace,
 8 DeleteNamespace, 9 StartPlan, 10 Advance, 11 CancelPlan, 12 SetPlanning, 13 Seal, 14 Abort, 15 RaiseLevel,
-16 ChangeAccess. The payload is the message below. The version is 1 + the feature level of the newest field in
+16 ChangeAccess, 17 EditGroups (level 9), 18 SetGroups (level 9).
+The payload is the message below. The version is 1 + the feature level of the newest field in
 use, for kinds of level 0. Any change of a
 message's meaning, also a new field, needs a feature level and a new version of the container: a replica that
 does not know a kind or version stops instead of guessing.
@@ -20,6 +21,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from holdfast.v1 import group_rules_pb2 as _group_rules_pb2
 from holdfast.v1 import types_pb2 as _types_pb2
 from holdfast_node.v1 import command_pb2 as _command_pb2
 from holdfast_node.v1 import snapshot_pb2 as _snapshot_pb2
@@ -819,6 +821,62 @@ class PlacementSetNamespace(_message.Message):
 Global___PlacementSetNamespace: _TypeAlias = PlacementSetNamespace  # noqa: Y015
 
 @_typing.final
+class PlacementEditGroups(_message.Message):
+    """Level 9. Replaces rules of a namespace, unless one of them has another revision by now."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    RULES_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    @_builtins.property
+    def rules(self) -> _containers.RepeatedCompositeFieldContainer[_group_rules_pb2.GroupRule]: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        rules: _abc.Iterable[_group_rules_pb2.GroupRule] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "rules", b"rules"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PlacementEditGroups: _TypeAlias = PlacementEditGroups  # noqa: Y015
+
+@_typing.final
+class PlacementSetGroups(_message.Message):
+    """Level 9. Replaces all groups of a namespace. The revisions in `groups` are ignored."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    IF_REVISION_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    if_revision: _builtins.int
+    """Nothing changes unless the namespace's groups have this revision."""
+    @_builtins.property
+    def groups(self) -> _group_rules_pb2.GroupRules: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        groups: _group_rules_pb2.GroupRules | None = ...,
+        if_revision: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "groups", b"groups", "if_revision", b"if_revision"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "groups", b"groups", "if_revision", b"if_revision", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
+    _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__if_revision) -> _WhichOneofReturnType__if_revision | None: ...
+
+Global___PlacementSetGroups: _TypeAlias = PlacementSetGroups  # noqa: Y015
+
+@_typing.final
 class PlacementDeleteNamespace(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1064,6 +1122,7 @@ class PlacementHead(_message.Message):
     LEVEL_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     ACCESS_CHANGES_FIELD_NUMBER: _builtins.int
+    GROUPS_REVISION_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """Version of everything that follows. A reader refuses a snapshot with an unknown version."""
     epoch: _builtins.int
@@ -1078,6 +1137,8 @@ class PlacementHead(_message.Message):
     incarnation: _builtins.int
     access_changes: _builtins.int
     """Level 2: how often the access table has changed."""
+    groups_revision: _builtins.int
+    """Level 9: the latest revision that the groups of any namespace were given."""
     @_builtins.property
     def planning(self) -> Global___PlacementPlanning: ...
     @_builtins.property
@@ -1103,10 +1164,11 @@ class PlacementHead(_message.Message):
         level: _builtins.int = ...,
         incarnation: _builtins.int = ...,
         access_changes: _builtins.int = ...,
+        groups_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["placement", b"placement", "planning", b"planning", "sealed", b"sealed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_changes", b"access_changes", "epoch", b"epoch", "format", b"format", "incarnation", b"incarnation", "level", b"level", "max_aborted_plan", b"max_aborted_plan", "next_group", b"next_group", "next_node", b"next_node", "next_plan", b"next_plan", "placement", b"placement", "planning", b"planning", "sealed", b"sealed"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_changes", b"access_changes", "epoch", b"epoch", "format", b"format", "groups_revision", b"groups_revision", "incarnation", b"incarnation", "level", b"level", "max_aborted_plan", b"max_aborted_plan", "next_group", b"next_group", "next_node", b"next_node", "next_plan", b"next_plan", "placement", b"placement", "planning", b"planning", "sealed", b"sealed"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1123,6 +1185,7 @@ class PlacementRows(_message.Message):
     SHARDS_FIELD_NUMBER: _builtins.int
     PLANS_FIELD_NUMBER: _builtins.int
     ACCESS_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementNode]: ...
     @_builtins.property
@@ -1133,6 +1196,10 @@ class PlacementRows(_message.Message):
     def plans(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementPlan]: ...
     @_builtins.property
     def access(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementAccessRow]: ...
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementGroups]:
+        """Level 9."""
+
     def __init__(
         self,
         *,
@@ -1141,14 +1208,40 @@ class PlacementRows(_message.Message):
         shards: _abc.Iterable[Global___PlacementShard] | None = ...,
         plans: _abc.Iterable[Global___PlacementPlan] | None = ...,
         access: _abc.Iterable[Global___PlacementAccessRow] | None = ...,
+        groups: _abc.Iterable[Global___PlacementGroups] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "namespaces", b"namespaces", "nodes", b"nodes", "plans", b"plans", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "groups", b"groups", "namespaces", b"namespaces", "nodes", b"nodes", "plans", b"plans", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PlacementRows: _TypeAlias = PlacementRows  # noqa: Y015
+
+@_typing.final
+class PlacementGroups(_message.Message):
+    """The next rules of a namespace's groups."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    @_builtins.property
+    def groups(self) -> _group_rules_pb2.GroupRules: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        groups: _group_rules_pb2.GroupRules | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PlacementGroups: _TypeAlias = PlacementGroups  # noqa: Y015
 
 @_typing.final
 class PlacementTail(_message.Message):

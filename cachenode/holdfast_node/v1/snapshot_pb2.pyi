@@ -9,6 +9,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from holdfast.v1 import group_rules_pb2 as _group_rules_pb2
 from holdfast_node.v1 import command_pb2 as _command_pb2
 import builtins as _builtins
 import sys
@@ -31,6 +32,7 @@ class Chunk(_message.Message):
     EVENTS_FIELD_NUMBER: _builtins.int
     TAIL_FIELD_NUMBER: _builtins.int
     DICTIONARY_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
     dictionary: _builtins.bytes
     """Level 7. A zstd dictionary. They are numbered from 1, and each precedes the pages that use it."""
     @_builtins.property
@@ -43,6 +45,10 @@ class Chunk(_message.Message):
     def events(self) -> Global___Events: ...
     @_builtins.property
     def tail(self) -> Global___Tail: ...
+    @_builtins.property
+    def groups(self) -> _group_rules_pb2.GroupRules:
+        """Level 9. The next rules of the namespace's groups."""
+
     def __init__(
         self,
         *,
@@ -52,12 +58,13 @@ class Chunk(_message.Message):
         events: Global___Events | None = ...,
         tail: Global___Tail | None = ...,
         dictionary: _builtins.bytes = ...,
+        groups: _group_rules_pb2.GroupRules | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["dictionary", b"dictionary", "events", b"events", "head", b"head", "part", b"part", "records", b"records", "sessions", b"sessions", "tail", b"tail"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["dictionary", b"dictionary", "events", b"events", "groups", b"groups", "head", b"head", "part", b"part", "records", b"records", "sessions", b"sessions", "tail", b"tail"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dictionary", b"dictionary", "events", b"events", "head", b"head", "part", b"part", "records", b"records", "sessions", b"sessions", "tail", b"tail"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dictionary", b"dictionary", "events", b"events", "groups", b"groups", "head", b"head", "part", b"part", "records", b"records", "sessions", b"sessions", "tail", b"tail"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_part: _TypeAlias = _typing.Literal["head", "records", "sessions", "events", "tail", "dictionary"]  # noqa: Y015
+    _WhichOneofReturnType_part: _TypeAlias = _typing.Literal["head", "records", "sessions", "events", "tail", "dictionary", "groups"]  # noqa: Y015
     _WhichOneofArgType_part: _TypeAlias = _typing.Literal["part", b"part"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_part) -> _WhichOneofReturnType_part | None: ...
 

@@ -253,6 +253,292 @@ func (x *GroupRules) GetIsAdopted() bool {
 	return false
 }
 
+// Brings a copy of a namespace's groups up to date. Revisions come from one counter of the cluster.
+type GroupRulesUpdate struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// It applies to a copy of this revision, or of a later one. 0: to any.
+	Base uint64 `protobuf:"varint,1,opt,name=base,proto3" json:"base,omitempty"`
+	// The new revision, with only the rules that have changed after `base`.
+	Changed *GroupRules `protobuf:"bytes,2,opt,name=changed,proto3" json:"changed,omitempty"`
+	// Rules that are neither in `changed` nor named in `kept` are dropped.
+	Prunes        bool     `protobuf:"varint,3,opt,name=prunes,proto3" json:"prunes,omitempty"`
+	Kept          []string `protobuf:"bytes,4,rep,name=kept,proto3" json:"kept,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupRulesUpdate) Reset() {
+	*x = GroupRulesUpdate{}
+	mi := &file_holdfast_v1_group_rules_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupRulesUpdate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupRulesUpdate) ProtoMessage() {}
+
+func (x *GroupRulesUpdate) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_group_rules_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupRulesUpdate.ProtoReflect.Descriptor instead.
+func (*GroupRulesUpdate) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_group_rules_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *GroupRulesUpdate) GetBase() uint64 {
+	if x != nil {
+		return x.Base
+	}
+	return 0
+}
+
+func (x *GroupRulesUpdate) GetChanged() *GroupRules {
+	if x != nil {
+		return x.Changed
+	}
+	return nil
+}
+
+func (x *GroupRulesUpdate) GetPrunes() bool {
+	if x != nil {
+		return x.Prunes
+	}
+	return false
+}
+
+func (x *GroupRulesUpdate) GetKept() []string {
+	if x != nil {
+		return x.Kept
+	}
+	return nil
+}
+
+type GroupStoreGetRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The revision of the caller's copy.
+	Known uint64 `protobuf:"varint,2,opt,name=known,proto3" json:"known,omitempty"`
+	// Answer once every shard has the groups.
+	Confirms      bool `protobuf:"varint,3,opt,name=confirms,proto3" json:"confirms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupStoreGetRequest) Reset() {
+	*x = GroupStoreGetRequest{}
+	mi := &file_holdfast_v1_group_rules_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupStoreGetRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupStoreGetRequest) ProtoMessage() {}
+
+func (x *GroupStoreGetRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_group_rules_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupStoreGetRequest.ProtoReflect.Descriptor instead.
+func (*GroupStoreGetRequest) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_group_rules_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *GroupStoreGetRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *GroupStoreGetRequest) GetKnown() uint64 {
+	if x != nil {
+		return x.Known
+	}
+	return 0
+}
+
+func (x *GroupStoreGetRequest) GetConfirms() bool {
+	if x != nil {
+		return x.Confirms
+	}
+	return false
+}
+
+type GroupStoreGetResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Absent if the copy is current.
+	Update        *GroupRulesUpdate `protobuf:"bytes,1,opt,name=update,proto3" json:"update,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupStoreGetResponse) Reset() {
+	*x = GroupStoreGetResponse{}
+	mi := &file_holdfast_v1_group_rules_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupStoreGetResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupStoreGetResponse) ProtoMessage() {}
+
+func (x *GroupStoreGetResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_group_rules_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupStoreGetResponse.ProtoReflect.Descriptor instead.
+func (*GroupStoreGetResponse) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_group_rules_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *GroupStoreGetResponse) GetUpdate() *GroupRulesUpdate {
+	if x != nil {
+		return x.Update
+	}
+	return nil
+}
+
+type GroupStoreEditRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// Each has the revision with which it was read, or 0 if it is new.
+	Rules []*GroupRule `protobuf:"bytes,2,rep,name=rules,proto3" json:"rules,omitempty"`
+	// Check, but store nothing.
+	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupStoreEditRequest) Reset() {
+	*x = GroupStoreEditRequest{}
+	mi := &file_holdfast_v1_group_rules_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupStoreEditRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupStoreEditRequest) ProtoMessage() {}
+
+func (x *GroupStoreEditRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_group_rules_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupStoreEditRequest.ProtoReflect.Descriptor instead.
+func (*GroupStoreEditRequest) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_group_rules_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *GroupStoreEditRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *GroupStoreEditRequest) GetRules() []*GroupRule {
+	if x != nil {
+		return x.Rules
+	}
+	return nil
+}
+
+func (x *GroupStoreEditRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+type GroupStoreEditResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// False: another edit has changed one of the rules, and nothing was stored.
+	IsCurrent     bool `protobuf:"varint,1,opt,name=is_current,json=isCurrent,proto3" json:"is_current,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupStoreEditResponse) Reset() {
+	*x = GroupStoreEditResponse{}
+	mi := &file_holdfast_v1_group_rules_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupStoreEditResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupStoreEditResponse) ProtoMessage() {}
+
+func (x *GroupStoreEditResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_group_rules_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupStoreEditResponse.ProtoReflect.Descriptor instead.
+func (*GroupStoreEditResponse) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_group_rules_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *GroupStoreEditResponse) GetIsCurrent() bool {
+	if x != nil {
+		return x.IsCurrent
+	}
+	return false
+}
+
 // What one rollout does to the group's values.
 type GroupRule_Change struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -270,7 +556,7 @@ type GroupRule_Change struct {
 
 func (x *GroupRule_Change) Reset() {
 	*x = GroupRule_Change{}
-	mi := &file_holdfast_v1_group_rules_proto_msgTypes[2]
+	mi := &file_holdfast_v1_group_rules_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -282,7 +568,7 @@ func (x *GroupRule_Change) String() string {
 func (*GroupRule_Change) ProtoMessage() {}
 
 func (x *GroupRule_Change) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_group_rules_proto_msgTypes[2]
+	mi := &file_holdfast_v1_group_rules_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -365,7 +651,29 @@ const file_holdfast_v1_group_rules_proto_rawDesc = "" +
 	"\x05rules\x18\x01 \x03(\v2\x16.holdfast.v1.GroupRuleR\x05rules\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1d\n" +
 	"\n" +
-	"is_adopted\x18\x03 \x01(\bR\tisAdoptedB%\n" +
+	"is_adopted\x18\x03 \x01(\bR\tisAdopted\"\x85\x01\n" +
+	"\x10GroupRulesUpdate\x12\x12\n" +
+	"\x04base\x18\x01 \x01(\x04R\x04base\x121\n" +
+	"\achanged\x18\x02 \x01(\v2\x17.holdfast.v1.GroupRulesR\achanged\x12\x16\n" +
+	"\x06prunes\x18\x03 \x01(\bR\x06prunes\x12\x12\n" +
+	"\x04kept\x18\x04 \x03(\tR\x04kept\"f\n" +
+	"\x14GroupStoreGetRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
+	"\x05known\x18\x02 \x01(\x04R\x05known\x12\x1a\n" +
+	"\bconfirms\x18\x03 \x01(\bR\bconfirms\"N\n" +
+	"\x15GroupStoreGetResponse\x125\n" +
+	"\x06update\x18\x01 \x01(\v2\x1d.holdfast.v1.GroupRulesUpdateR\x06update\"|\n" +
+	"\x15GroupStoreEditRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12,\n" +
+	"\x05rules\x18\x02 \x03(\v2\x16.holdfast.v1.GroupRuleR\x05rules\x12\x17\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"7\n" +
+	"\x16GroupStoreEditResponse\x12\x1d\n" +
+	"\n" +
+	"is_current\x18\x01 \x01(\bR\tisCurrent2\xab\x01\n" +
+	"\n" +
+	"GroupStore\x12L\n" +
+	"\x03Get\x12!.holdfast.v1.GroupStoreGetRequest\x1a\".holdfast.v1.GroupStoreGetResponse\x12O\n" +
+	"\x04Edit\x12\".holdfast.v1.GroupStoreEditRequest\x1a#.holdfast.v1.GroupStoreEditResponseB%\n" +
 	"\vholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3"
 
 var (
@@ -381,22 +689,34 @@ func file_holdfast_v1_group_rules_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_group_rules_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_holdfast_v1_group_rules_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_holdfast_v1_group_rules_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_holdfast_v1_group_rules_proto_goTypes = []any{
-	(GroupRule_Change_State)(0), // 0: holdfast.v1.GroupRule.Change.State
-	(*GroupRule)(nil),           // 1: holdfast.v1.GroupRule
-	(*GroupRules)(nil),          // 2: holdfast.v1.GroupRules
-	(*GroupRule_Change)(nil),    // 3: holdfast.v1.GroupRule.Change
+	(GroupRule_Change_State)(0),    // 0: holdfast.v1.GroupRule.Change.State
+	(*GroupRule)(nil),              // 1: holdfast.v1.GroupRule
+	(*GroupRules)(nil),             // 2: holdfast.v1.GroupRules
+	(*GroupRulesUpdate)(nil),       // 3: holdfast.v1.GroupRulesUpdate
+	(*GroupStoreGetRequest)(nil),   // 4: holdfast.v1.GroupStoreGetRequest
+	(*GroupStoreGetResponse)(nil),  // 5: holdfast.v1.GroupStoreGetResponse
+	(*GroupStoreEditRequest)(nil),  // 6: holdfast.v1.GroupStoreEditRequest
+	(*GroupStoreEditResponse)(nil), // 7: holdfast.v1.GroupStoreEditResponse
+	(*GroupRule_Change)(nil),       // 8: holdfast.v1.GroupRule.Change
 }
 var file_holdfast_v1_group_rules_proto_depIdxs = []int32{
-	3, // 0: holdfast.v1.GroupRule.changes:type_name -> holdfast.v1.GroupRule.Change
+	8, // 0: holdfast.v1.GroupRule.changes:type_name -> holdfast.v1.GroupRule.Change
 	1, // 1: holdfast.v1.GroupRules.rules:type_name -> holdfast.v1.GroupRule
-	0, // 2: holdfast.v1.GroupRule.Change.state:type_name -> holdfast.v1.GroupRule.Change.State
-	3, // [3:3] is the sub-list for method output_type
-	3, // [3:3] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	2, // 2: holdfast.v1.GroupRulesUpdate.changed:type_name -> holdfast.v1.GroupRules
+	3, // 3: holdfast.v1.GroupStoreGetResponse.update:type_name -> holdfast.v1.GroupRulesUpdate
+	1, // 4: holdfast.v1.GroupStoreEditRequest.rules:type_name -> holdfast.v1.GroupRule
+	0, // 5: holdfast.v1.GroupRule.Change.state:type_name -> holdfast.v1.GroupRule.Change.State
+	4, // 6: holdfast.v1.GroupStore.Get:input_type -> holdfast.v1.GroupStoreGetRequest
+	6, // 7: holdfast.v1.GroupStore.Edit:input_type -> holdfast.v1.GroupStoreEditRequest
+	5, // 8: holdfast.v1.GroupStore.Get:output_type -> holdfast.v1.GroupStoreGetResponse
+	7, // 9: holdfast.v1.GroupStore.Edit:output_type -> holdfast.v1.GroupStoreEditResponse
+	8, // [8:10] is the sub-list for method output_type
+	6, // [6:8] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_group_rules_proto_init() }
@@ -404,16 +724,16 @@ func file_holdfast_v1_group_rules_proto_init() {
 	if File_holdfast_v1_group_rules_proto != nil {
 		return
 	}
-	file_holdfast_v1_group_rules_proto_msgTypes[2].OneofWrappers = []any{}
+	file_holdfast_v1_group_rules_proto_msgTypes[7].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_group_rules_proto_rawDesc), len(file_holdfast_v1_group_rules_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   3,
+			NumMessages:   8,
 			NumExtensions: 0,
-			NumServices:   0,
+			NumServices:   1,
 		},
 		GoTypes:           file_holdfast_v1_group_rules_proto_goTypes,
 		DependencyIndexes: file_holdfast_v1_group_rules_proto_depIdxs,

@@ -14,7 +14,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dholdfast/v1/group_rules.proto\x12\x0bholdfast.v1\"\xa7\x03\n\tGroupRule\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06prefix\x18\x02 \x01(\t\x12\x0e\n\x06labels\x18\x03 \x01(\t\x12\x10\n\x08priority\x18\x04 \x01(\x11\x12\x0e\n\x06values\x18\x05 \x01(\t\x12.\n\x07\x63hanges\x18\x06 \x03(\x0b\x32\x1d.holdfast.v1.GroupRule.Change\x12\x0e\n\x06number\x18\x07 \x01(\x04\x12\x10\n\x08revision\x18\x08 \x01(\x04\x1a\xf7\x01\n\x06\x43hange\x12\n\n\x02id\x18\x01 \x01(\x06\x12\x0f\n\x07rollout\x18\x02 \x01(\t\x12\r\n\x05patch\x18\x03 \x01(\t\x12\x32\n\x05state\x18\x04 \x01(\x0e\x32#.holdfast.v1.GroupRule.Change.State\x12\x15\n\x08priority\x18\x05 \x01(\x11H\x00\x88\x01\x01\"i\n\x05State\x12\x15\n\x11STATE_UNSPECIFIED\x10\x00\x12\x10\n\x0cSTATE_TRYING\x10\x01\x12\x12\n\x0eSTATE_STANDING\x10\x02\x12\x11\n\rSTATE_ABORTED\x10\x03\x12\x10\n\x0cSTATE_UNDONE\x10\x04\x42\x0b\n\t_priority\"Y\n\nGroupRules\x12%\n\x05rules\x18\x01 \x03(\x0b\x32\x16.holdfast.v1.GroupRule\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x12\n\nis_adopted\x18\x03 \x01(\x08\x42%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dholdfast/v1/group_rules.proto\x12\x0bholdfast.v1\"\xa7\x03\n\tGroupRule\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06prefix\x18\x02 \x01(\t\x12\x0e\n\x06labels\x18\x03 \x01(\t\x12\x10\n\x08priority\x18\x04 \x01(\x11\x12\x0e\n\x06values\x18\x05 \x01(\t\x12.\n\x07\x63hanges\x18\x06 \x03(\x0b\x32\x1d.holdfast.v1.GroupRule.Change\x12\x0e\n\x06number\x18\x07 \x01(\x04\x12\x10\n\x08revision\x18\x08 \x01(\x04\x1a\xf7\x01\n\x06\x43hange\x12\n\n\x02id\x18\x01 \x01(\x06\x12\x0f\n\x07rollout\x18\x02 \x01(\t\x12\r\n\x05patch\x18\x03 \x01(\t\x12\x32\n\x05state\x18\x04 \x01(\x0e\x32#.holdfast.v1.GroupRule.Change.State\x12\x15\n\x08priority\x18\x05 \x01(\x11H\x00\x88\x01\x01\"i\n\x05State\x12\x15\n\x11STATE_UNSPECIFIED\x10\x00\x12\x10\n\x0cSTATE_TRYING\x10\x01\x12\x12\n\x0eSTATE_STANDING\x10\x02\x12\x11\n\rSTATE_ABORTED\x10\x03\x12\x10\n\x0cSTATE_UNDONE\x10\x04\x42\x0b\n\t_priority\"Y\n\nGroupRules\x12%\n\x05rules\x18\x01 \x03(\x0b\x32\x16.holdfast.v1.GroupRule\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x12\n\nis_adopted\x18\x03 \x01(\x08\"h\n\x10GroupRulesUpdate\x12\x0c\n\x04\x62\x61se\x18\x01 \x01(\x04\x12(\n\x07\x63hanged\x18\x02 \x01(\x0b\x32\x17.holdfast.v1.GroupRules\x12\x0e\n\x06prunes\x18\x03 \x01(\x08\x12\x0c\n\x04kept\x18\x04 \x03(\t\"J\n\x14GroupStoreGetRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\r\n\x05known\x18\x02 \x01(\x04\x12\x10\n\x08\x63onfirms\x18\x03 \x01(\x08\"F\n\x15GroupStoreGetResponse\x12-\n\x06update\x18\x01 \x01(\x0b\x32\x1d.holdfast.v1.GroupRulesUpdate\"b\n\x15GroupStoreEditRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12%\n\x05rules\x18\x02 \x03(\x0b\x32\x16.holdfast.v1.GroupRule\x12\x0f\n\x07\x64ry_run\x18\x03 \x01(\x08\",\n\x16GroupStoreEditResponse\x12\x12\n\nis_current\x18\x01 \x01(\x08\x32\xab\x01\n\nGroupStore\x12L\n\x03Get\x12!.holdfast.v1.GroupStoreGetRequest\x1a\".holdfast.v1.GroupStoreGetResponse\x12O\n\x04\x45\x64it\x12\".holdfast.v1.GroupStoreEditRequest\x1a#.holdfast.v1.GroupStoreEditResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -30,4 +30,16 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GROUPRULE_CHANGE_STATE']._serialized_end=457
   _globals['_GROUPRULES']._serialized_start=472
   _globals['_GROUPRULES']._serialized_end=561
+  _globals['_GROUPRULESUPDATE']._serialized_start=563
+  _globals['_GROUPRULESUPDATE']._serialized_end=667
+  _globals['_GROUPSTOREGETREQUEST']._serialized_start=669
+  _globals['_GROUPSTOREGETREQUEST']._serialized_end=743
+  _globals['_GROUPSTOREGETRESPONSE']._serialized_start=745
+  _globals['_GROUPSTOREGETRESPONSE']._serialized_end=815
+  _globals['_GROUPSTOREEDITREQUEST']._serialized_start=817
+  _globals['_GROUPSTOREEDITREQUEST']._serialized_end=915
+  _globals['_GROUPSTOREEDITRESPONSE']._serialized_start=917
+  _globals['_GROUPSTOREEDITRESPONSE']._serialized_end=961
+  _globals['_GROUPSTORE']._serialized_start=964
+  _globals['_GROUPSTORE']._serialized_end=1135
 # @@protoc_insertion_point(module_scope)

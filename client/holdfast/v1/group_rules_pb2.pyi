@@ -164,3 +164,137 @@ class GroupRules(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GroupRules: _TypeAlias = GroupRules  # noqa: Y015
+
+@_typing.final
+class GroupRulesUpdate(_message.Message):
+    """Brings a copy of a namespace's groups up to date. Revisions come from one counter of the cluster."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BASE_FIELD_NUMBER: _builtins.int
+    CHANGED_FIELD_NUMBER: _builtins.int
+    PRUNES_FIELD_NUMBER: _builtins.int
+    KEPT_FIELD_NUMBER: _builtins.int
+    base: _builtins.int
+    """It applies to a copy of this revision, or of a later one. 0: to any."""
+    prunes: _builtins.bool
+    """Rules that are neither in `changed` nor named in `kept` are dropped."""
+    @_builtins.property
+    def changed(self) -> Global___GroupRules:
+        """The new revision, with only the rules that have changed after `base`."""
+
+    @_builtins.property
+    def kept(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        base: _builtins.int = ...,
+        changed: Global___GroupRules | None = ...,
+        prunes: _builtins.bool = ...,
+        kept: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["base", b"base", "changed", b"changed", "kept", b"kept", "prunes", b"prunes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GroupRulesUpdate: _TypeAlias = GroupRulesUpdate  # noqa: Y015
+
+@_typing.final
+class GroupStoreGetRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    KNOWN_FIELD_NUMBER: _builtins.int
+    CONFIRMS_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    known: _builtins.int
+    """The revision of the caller's copy."""
+    confirms: _builtins.bool
+    """Answer once every shard has the groups."""
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        known: _builtins.int = ...,
+        confirms: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirms", b"confirms", "known", b"known", "namespace", b"namespace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GroupStoreGetRequest: _TypeAlias = GroupStoreGetRequest  # noqa: Y015
+
+@_typing.final
+class GroupStoreGetResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    UPDATE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def update(self) -> Global___GroupRulesUpdate:
+        """Absent if the copy is current."""
+
+    def __init__(
+        self,
+        *,
+        update: Global___GroupRulesUpdate | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["update", b"update"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["update", b"update"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GroupStoreGetResponse: _TypeAlias = GroupStoreGetResponse  # noqa: Y015
+
+@_typing.final
+class GroupStoreEditRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    RULES_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    dry_run: _builtins.bool
+    """Check, but store nothing."""
+    @_builtins.property
+    def rules(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupRule]:
+        """Each has the revision with which it was read, or 0 if it is new."""
+
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        rules: _abc.Iterable[Global___GroupRule] | None = ...,
+        dry_run: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "namespace", b"namespace", "rules", b"rules"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GroupStoreEditRequest: _TypeAlias = GroupStoreEditRequest  # noqa: Y015
+
+@_typing.final
+class GroupStoreEditResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IS_CURRENT_FIELD_NUMBER: _builtins.int
+    is_current: _builtins.bool
+    """False: another edit has changed one of the rules, and nothing was stored."""
+    def __init__(
+        self,
+        *,
+        is_current: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_current", b"is_current"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GroupStoreEditResponse: _TypeAlias = GroupStoreEditResponse  # noqa: Y015

@@ -22,10 +22,11 @@ from google.protobuf.message import DecodeError as WireError
 from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.varints import varint
 from holdfast.units import HASH_BYTES, Units
-from holdfast.v1 import types_pb2
+from holdfast.v1 import group_rules_pb2, types_pb2
 from msgspec import Struct
 
 from holdfast_node import feature_levels, limits
+from holdfast_node.cache.group_rules import Update
 from holdfast_node.cache.keyspace.record import HEADER_BYTES
 from holdfast_node.cache.op import INT64_MAX, Op
 from holdfast_node.cache.policy import Consumer, Eviction, Mirror, Policy, Size
@@ -35,7 +36,7 @@ from holdfast_node.v1 import command_pb2 as stored
 # Kinds of entries: the first byte of an entry. Numbers are never reused.
 BATCH, TOUCH_SAMPLES, EXPIRE, EVICT, SET_POLICY = 1, 2, 3, 4, 5
 SEAL, ABORT, UNSEAL = 6, 7, 8
-RAISE_LEVEL, RESTORE_KEYS = 9, 10
+RAISE_LEVEL, RESTORE_KEYS, UPDATE_GROUPS = 9, 10, 11
 # The version of a policy with an epoch, namespace limits, consumers or a mirror role (feature level 4).
 SLICED_VERSION = 2
 VERSION = 1
@@ -117,6 +118,7 @@ class Entry(Struct, frozen=True):
     plan: int = 0
     level: int = 0
     restored: RestoredKeys | None = None
+    groups: Update | None = None
 
 
 # ---- entries -----------------------------------------------------------------------------------------
@@ -192,6 +194,11 @@ def encode_policy(stamp_ms: int, policy: Policy) -> bytes:
     is_of_level_4 = any(policy.limit) or policy.epoch or policy.consumers or policy.mirror.role
     version = SLICED_VERSION if is_of_level_4 else VERSION
     return _CONTAINER.pack(SET_POLICY, version, stamp_ms) + policy_message(policy).SerializeToString()
+
+
+def encode_groups(stamp_ms: int, update: Update) -> bytes:
+    """Encodes an entry that updates the shard's copy of its namespace's groups."""
+    return _CONTAINER.pack(UPDATE_GROUPS, VERSION, stamp_ms) + update.message().SerializeToString()
 
 
 def encode_level(stamp_ms: int, level: int) -> bytes:
@@ -370,6 +377,12 @@ def _set_policy(stamp_ms: int, payload: bytes) -> Entry:
     return Entry(SET_POLICY, stamp_ms, policy=policy_of(stored.Policy.FromString(payload)))
 
 
+def _update_groups(stamp_ms: int, payload: bytes) -> Entry:
+    return Entry(
+        UPDATE_GROUPS, stamp_ms, groups=Update.of(group_rules_pb2.GroupRulesUpdate.FromString(payload))
+    )
+
+
 def _raise_level(stamp_ms: int, payload: bytes) -> Entry:
     level = feature_levels.known(stored.RaiseLevel.FromString(payload).level)
     return Entry(RAISE_LEVEL, stamp_ms, level=level)
@@ -411,4 +424,5 @@ _ENTRIES: dict[tuple[int, int], Callable[[int, bytes], Entry]] = {
     (RESTORE_KEYS, VERSION): _restore_keys,
     (BATCH, COLUMNS_VERSION): partial(_batch, COLUMNS_VERSION),
     (BATCH, VICTIMS_VERSION): partial(_batch, VICTIMS_VERSION),
+    (UPDATE_GROUPS, VERSION): _update_groups,
 }

@@ -27,6 +27,7 @@ from holdfast.units import EVERYWHERE
 from xxhash import xxh3_128
 
 from holdfast_node import feature_levels
+from holdfast_node.cache import group_rules
 from holdfast_node.cache.content import Content
 from holdfast_node.cache.encoding import page_chunks
 from holdfast_node.cache.encoding.commands import policy_message, policy_of, seal_message, seal_of
@@ -86,6 +87,7 @@ class Image:
         self.revision = space.revision
         self.stamp_ms = space.stamp_ms
         self.policy = space.policy
+        self.groups = space.groups
         self.hand = space.hand
         self._forgotten_version = space.forgotten_version
         self.level = space.level
@@ -185,6 +187,7 @@ class Image:
 
     def _parts(self) -> Iterator[pb.Chunk]:
         yield pb.Chunk(head=self._head())
+        yield from (pb.Chunk(groups=part) for part in group_rules.parts_of(self.groups))
         numbers: dict[Dictionary | None, int] = {}
         for owner in list(self._pages):
             starts, pages = self._pages.pop(owner)
@@ -264,10 +267,13 @@ class Image:
     def digest_steps(self) -> Iterator[str]:
         """Computes the digest in steps of at most about 1 ms. The last item is the digest, the others are ''.
 
-        It covers the logical fields in a fixed order: clock, policy, hand, seal, keys and sessions. Of the
-        history it covers only where each line starts; the events follow from the log and the bounds.
+        It covers the logical fields in a fixed order: clock, policy, hand, seal, groups, keys and sessions.
+        Of the history it covers only where each line starts; the events follow from the log and the bounds.
         """
         digest, before = self._head_digest(), _KEYS
+        for rules in group_rules.parts_of(self.groups):
+            digest.update(b"groups %b" % rules.SerializeToString())
+            yield ""
         for owner, records in self._pages_read():
             if owner != before:
                 digest.update(b"queue %d %d" % (before := owner))
@@ -491,6 +497,8 @@ class Builder:
             self._load_records(message.records)
         elif part == "dictionary":
             self._dictionaries.append(dictionary.load(message.dictionary))
+        elif part == "groups":
+            self.space.groups = group_rules.with_part(self.space.groups, message.groups)
         elif part == "sessions":
             self._load_sessions(message.sessions)
         elif part == "events":

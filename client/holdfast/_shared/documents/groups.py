@@ -24,8 +24,11 @@ from holdfast.v1 import group_rules_pb2 as pb
 
 GROUPS_MAX: Final = 2000
 """The most groups of a namespace. It also remembers as many deleted ones."""
-BYTES_MAX: Final = 2 << 20
-"""The size of all rules of a namespace. The oldest changes can no longer be undone if it is reached."""
+BYTES_MAX: Final = 2_000_000
+"""The size of all rules of a namespace. The oldest changes can no longer be undone if it is reached.
+
+It is below the size of a log entry, so that a shard takes any edit at once.
+"""
 CHANGES_MAX: Final = 16
 """The most ended changes that a rule keeps for an undo."""
 _FIELD_BYTES: Final = 64

@@ -1,0 +1,1 @@
+"""The groups of devices. See docs/internals/groups.md."""
