@@ -64,6 +64,7 @@ nav:
   - Uses:
       - Devices: guide/devices.md
       - Firmware and MQTT: guide/firmware.md
+      - Groups: guide/groups.md
       - Rollouts: guide/rollouts.md
       - Follow a table: guide/following.md
       - Caching in Python: guide/caching.md
