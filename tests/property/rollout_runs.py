@@ -32,9 +32,11 @@ from holdfast._shared.protocol import wire
 from holdfast.devices._fake import carry_out
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
-from holdfast.v1 import cache_pb2, devices_pb2, rollouts_pb2
+from holdfast.v1 import cache_pb2, devices_pb2, groups_pb2, rollouts_pb2
+from holdfast_node.groups.methods import GroupMethods
 from holdfast_node.rollouts.methods import Methods
-from holdfast_node.rollouts.records import KnownGroups, Records
+from holdfast_node.rollouts.records import Records
+from holdfast_node.rollouts.starting import Host
 from holdfast_node.rollouts.steps import DeviceStep
 from holdfast_worker.rollout.job import Rollout
 from holdfast_worker.run import Run
@@ -155,7 +157,7 @@ class World:
     def __init__(self):
         self.group_store, self.shared = MemoryGroups(), WeakValueDictionary()
         self.keys, self.jobs = Keys(self._written, group_store=self.group_store), Keys()
-        self.known_groups = KnownGroups()
+        self.turn = asyncio.Lock()
         self.history, self.writes = defaultdict(list), Counter()
         self.delay = lambda: 0
 
@@ -200,14 +202,22 @@ class World:
         request = getattr(rollouts_pb2, f"Rollouts{method}Request")(namespace="fleet", name=name, **fields)
         return await self._serve(method, request)
 
+    async def groups(self, method, **fields):
+        """Calls a method of Groups."""
+        request = getattr(groups_pb2, f"Groups{method}Request")(namespace="fleet", **fields)
+        return await self._serve(method, request)
+
     async def _serve(self, method, request):
         async def prepare(_dry_run):
-            pass
+            return 4 << 20
 
         keys = Keys(self._written, self.keys.store, self.delay, self.group_store)
-        methods = Methods(keys, Records(self.jobs, "fleet", self.known_groups), prepare, lambda: 7)
+        host = Host(prepare, lambda: 7, lambda: self.turn)
+        parts = keys, Records(self.jobs, "fleet"), self.group_store, host
+        methods = Methods(*parts)
         keys.allow = methods.allow
-        return await getattr(methods, method.lower())(request)
+        service = GroupMethods(*parts) if type(request).__name__.startswith("Groups") else methods
+        return await getattr(service, method.lower())(request)
 
     async def start(self, name, desired, dry_run=False, **plan):
         plan = {"soak_ms": 1000 * SOAK_S, "deadline_ms": 1000 * DEADLINE_S, "selection": {}, **plan}

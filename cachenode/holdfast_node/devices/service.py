@@ -26,6 +26,7 @@ from holdfast.v1 import devices_pb2 as pb
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
 from holdfast_node.devices import levels, operations, redaction, repeats, reserved_keys
 from holdfast_node.devices.fleet_watch import watch_fleet
+from holdfast_node.devices.group_store import ClusterGroupStore, GroupKeeper
 from holdfast_node.devices.history import device_history
 from holdfast_node.devices.permissions import authorize, only_observes
 from holdfast_node.devices.rules import RuleKeeper
@@ -33,7 +34,6 @@ from holdfast_node.devices.signals import Signal, Signals
 from holdfast_node.devices.store import ClusterStore, Shared
 from holdfast_node.devices.versions import VersionCopies
 from holdfast_node.devices.writer import DeviceWriter
-from holdfast_node.groups.store import ClusterGroupStore, GroupKeeper
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
 from holdfast_node.requests import messages

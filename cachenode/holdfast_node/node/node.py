@@ -118,6 +118,8 @@ class NodeCore:
         """The handler of access polls and updates, which access_sync.py sets."""
         self.receive_memory: Callable[[int, node_messages.MemoryReport], None] = lambda *_: None
         """The handler of memory reports, which process/memory_keeper.py sets."""
+        self.leader_chores: list[Callable[[], None]] = []
+        """What features do after each of this node's own reports, while it leads the placement group."""
         self.settle_rules: Callable[[str], None] = lambda _: None
         """The handler of a namespace in `Report.unsettled_rules`, which devices/rules.py sets."""
         self.indexes = Indexes()
@@ -306,6 +308,8 @@ class NodeCore:
                 self._ledger.reported(self.controller, report.slices, self._clock.monotonic())
             for namespace in report.unsettled_rules if self.controller.leads else ():
                 self.settle_rules(namespace)
+            for chore in self.leader_chores if self.controller.leads and sender == self.node else ():
+                chore()
 
     def update_addresses(self) -> None:
         """Gives clients a peer's new address at once, since it may lead before the address is published."""

@@ -35,6 +35,7 @@ from holdfast_node.devices.index.keeper import IndexKeeper
 from holdfast_node.devices.same_settings import with_same_settings
 from holdfast_node.devices.service import DevicesService
 from holdfast_node.devices.stream_operations import StreamOperations
+from holdfast_node.groups.service import GroupsService
 from holdfast_node.jobs.guards import JobGuards, check_range
 from holdfast_node.loading.service import LoadingService
 from holdfast_node.mirror.service import MirrorsService
@@ -85,6 +86,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.reachability import Reachability
 from holdfast_node.requests.stages import REPLICATE, Stages
+from holdfast_node.rollouts.reviews import Reviews
 from holdfast_node.rollouts.service import RolloutsService
 from holdfast_node.rollouts.survey import ShardSurvey
 from holdfast_node.rpc import convert, health_service, pages, reflection
@@ -544,7 +546,8 @@ class NodeParts:
         context.range_guards += check_range, tables.notice_deletion
         create_namespace = partial(jobs.create, admin["CreateNamespace"])
         self._cache.attach_devices(StreamOperations(context, devices))
-        rollouts = RolloutsService(context, self._core, devices.store, create_namespace)
+        rollouts = RolloutsService(context, self._core, devices.store, devices.group_store, create_namespace)
+        self._core.leader_chores.append(Reviews(context, self._core, leader, devices).start_if_due)
         rollouts.add_steps_to(devices.writer)
         for_devices = devices.methods()
         methods = [
@@ -552,6 +555,7 @@ class NodeParts:
             *devices.history_methods(self._cache.history),
             *ClusterService(context, gatherer, devices.store).methods(events),
             *rollouts.methods(),
+            *GroupsService(context, rollouts).methods(),
             *devices.groups.methods(),
             *tables.methods(),
             *self._cache.methods(),

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from contextlib import aclosing
-from typing import Final
 
 from holdfast._shared.device_rules import DeviceRules
+from holdfast._shared.documents.groups import Groups, GroupStore
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.rollouts import BATCH_MAX, GIVING, VERDICTS, Action, Goal, Outcome, Vacancy, mark_id
+from holdfast._shared.rollouts import BATCH_MAX, GIVING, VERDICTS, Action, Goal, Outcome, Vacancy
 from holdfast.errors import Reason, error
 from holdfast.keys import KEY_BYTES_MAX, KeyRange
 from holdfast.v1 import rollouts_pb2 as pb
@@ -18,50 +17,41 @@ from holdfast.v1.cache_pb2 import DeviceStep
 from holdfast.v1.device_record_pb2 import DeviceSearch
 
 from holdfast_node.rollouts import homes, plans
-from holdfast_node.rollouts.change import Change
-from holdfast_node.rollouts.forecast import forecast
-from holdfast_node.rollouts.records import Record, Records, new_record
+from holdfast_node.rollouts.one_rollout import OneRollout
+from holdfast_node.rollouts.records import Record, Records
 from holdfast_node.rollouts.selecting import Selector, fleet_of
+from holdfast_node.rollouts.standing import Standing
+from holdfast_node.rollouts.starting import Host, Starter, planned
 from holdfast_node.rollouts.steps import Allowed, run_step
 from holdfast_node.rollouts.surroundings import LookedUp
 from holdfast_node.v1.rollout_search_pb2 import RolloutSearch
 
 PAGE_DEVICES, PAGE_KEYS, PAGE_MS = 1000, 2000, 1000
-REQUEST_ID_BYTES_MAX: Final = 64
 _Change = pb.RolloutsChangeRequest
 
 
 class Methods:
     """Implements the Rollouts methods for one call. Methods raise HoldfastError."""
 
-    def __init__(
-        self,
-        store: Store,
-        records: Records,
-        prepare: Callable[[bool], Awaitable[None]],
-        home: Callable[[], int],
-    ) -> None:
-        """Binds the methods to a namespace.
-
-        Args:
-            store: The store of the devices.
-            records: The rollouts of the namespace.
-            prepare: Makes room for a new job, or in a dry run only checks that it could.
-            home: Returns the current `Namespace.home`.
-        """
-        self._store, self._records, self._prepare, self._home = store, records, prepare, home
+    def __init__(self, store: Store, records: Records, groups: GroupStore, host: Host) -> None:
+        """`store` has the devices of the namespace, and `records` its rollouts."""
+        self._store, self._records, self._host = store, records, host
+        self._standing = Standing(store.namespace, records, groups)
 
     async def _own(self, name: str) -> Record:
         """Returns the rollout, or raises CONDITION_FAILED if it began in another namespace of this name."""
-        while (record := await self._records.get(name)).job.home != (home := self._home()):
+        while (record := await self._records.get(name)).job.home != (home := self._host.home()):
             if not await homes.belongs(record, self._store, home):
                 raise homes.other_home(record.job)
             await self._records.set_home(record, home)
         return record
 
-    async def _around(self, record: Record) -> LookedUp:
-        inputs = Inputs(self._store)
-        return LookedUp(inputs, self._records, record, await inputs.supply(inputs.schema))
+    async def _aligned(self, name: str) -> tuple[Record, Groups]:
+        """Returns the rollout, and the groups by which its devices are judged."""
+        while (record := await self._own(name)).plan.standing:
+            if (groups := await self._standing.align(record, self._store.now_ms)) is not None:
+                return record, groups
+        return record, self._store.groups
 
     async def _shown(self, record: Record) -> pb.Rollout:
         rollout = record.message()
@@ -69,54 +59,14 @@ class Methods:
         return rollout
 
     async def start(self, request: pb.RolloutsStartRequest) -> pb.RolloutsStartResponse:
-        _check_start(request)
+        plans.check_start(request)
         _check_is_standing(request.plan, self._store.rules, self._store.namespace)
-        records, record = self._records, new_record(request, self._store.now_ms, self._home())
-        around, is_examined, cleared = await self._around(record), False, set[str]()
-        change = around.change_of(record)
-        while True:
-            guard = await records.guard()
-            if await records.is_taken(request.name):
-                return pb.RolloutsStartResponse(rollout=await self._repeated(request))
-            others = [each for each in await records.active() if each.job.id not in cleared]
-            rivals = [
-                Change(each.plan, each.job.name, each.job.id)
-                for each in others
-                if each.job.name != request.name
-            ]
-            rivals = [each for each in rivals if change.may_collide(each)]
-            if rivals or not is_examined:
-                record.set_devices(*await forecast(record, around, rivals))
-            is_examined = True
-            cleared.update(each.job.id for each in others)
-            response = pb.RolloutsStartResponse(rollout=record.message())
-            await self._prepare(request.dry_run)
-            if request.dry_run:
-                response.rollout.state, response.rollout.waits_for = "planned", ""
-                return response
-            if record.job.home != self._home():
-                message = (
-                    f"namespace {request.namespace} was replaced during the call, so nothing has started"
-                )
-                raise error(Reason.CONDITION_FAILED, message, field="home")
-            if await records.create(record, guard):
-                return response
-
-    async def _repeated(self, request: pb.RolloutsStartRequest) -> pb.Rollout:
-        """Returns the rollout that an earlier attempt of this request created.
-
-        Raises INVALID if the name belongs to another job.
-        """
-        record = await self._records.find(request.name)
-        path = f"{request.namespace}/{request.name}"
-        if record is None:
-            raise invalid("name", f"job {path} already exists, and is not a rollout: choose another name")
-        if record.plan == request.plan and not request.dry_run:
-            has_id = record.job.settings.get("request_id") == request.request_id
-            if has_id and (request.request_id or record.is_active):
-                return await self._shown(record)
-        advice = f"choose another name, or give up its undo with `holdfast job delete {path}`"
-        raise invalid("name", f"job {path} already exists, and is {record.state}: {advice}")
+        order = OneRollout(request, self._store.now_ms, self._host.home())
+        started = await Starter(self._store, self._records, self._standing, self._host).start(order)
+        (record,) = started.records
+        if started.before is None:
+            return pb.RolloutsStartResponse(rollout=await self._shown(record))
+        return pb.RolloutsStartResponse(rollout=planned(record) if request.dry_run else record.message())
 
     async def get(self, request: pb.RolloutsGetRequest) -> pb.RolloutsGetResponse:
         return pb.RolloutsGetResponse(rollout=await self._shown(await self._records.get(request.name)))
@@ -131,6 +81,10 @@ class Methods:
                 why = f"another rollout has the name {request.name} now: look at it first"
                 raise error(Reason.CONDITION_FAILED, why, field="if_created_ms")
             goal, is_paused = _wanted(record, request.action)
+            if record.plan.standing and goal != Goal.RUN and not await self._standing.end(record, goal):
+                rollout = await self._shown(record)
+                rollout.stands = True
+                return pb.RolloutsChangeResponse(rollout=rollout)
             is_stuck = bool(await self._records.problem(record))
             is_new = (goal, is_paused) != (record.goal, record.job.paused)
             must_write = is_new or is_stuck or record.state == "undone"
@@ -156,45 +110,35 @@ class Methods:
         return pb.RolloutsSurveyResponse(**tally.fields(), next=following, now_ms=store.now_ms)
 
     async def _selector(self, request: pb.RolloutsSurveyRequest) -> Selector:
-        record = await self._own(request.name)
-        around, marks = await self._around(record), [mark_id(record.job.id)]
-        if (
-            record.plan.standing
-            and record.is_active
-            and not (request.only_marked or request.HasField("rank_max"))
-        ):
-            marks += await around.marks_of_group()
-        query = DeviceSearch(marks=marks, only_marked=request.only_marked)
+        inputs = Inputs(self._store)
+        record, inputs.groups = await self._aligned(request.name)
+        around = LookedUp(inputs, self._records, record, await inputs.supply(inputs.schema))
+        query = DeviceSearch(marks=[record.change_id], only_marked=request.only_marked)
         rank_max = request.rank_max if request.HasField("rank_max") else None
         search = RolloutSearch(outcomes=sorted(set(request.outcomes)), rank_max=rank_max)
         return Selector(record, around, query, search, request.devices)
 
     async def step(self, request: pb.RolloutsStepRequest) -> pb.RolloutsStepResponse:
-        record = await self._with_step(request)
+        record, _ = await self._aligned(request.name)
+        _check_step(record, request)
         return await run_step(self._store, request, record.saved["batch"][:BATCH_MAX], record.plan)
 
     async def allow(self, request: DeviceStep, inputs: Inputs, rules: str, checked_ms: int) -> Allowed:
         """Reads a rollout for the writer of one of its devices. This is an `Allow`."""
-        record = await self._with_step(request)
+        record = await self._own(request.name)
+        _check_step(record, request)
         if record.saved["action"] in GIVING:  # it may have begun just as the table was claimed
             _check_is_standing(record.plan, inputs.rules, self._store.namespace)
         fleet = fleet_of(record, LookedUp(inputs, self._records, record, rules))
         return Allowed(fleet, Action(record.saved["action"]), checked_ms)
 
-    async def _with_step(self, request: pb.RolloutsStepRequest | DeviceStep) -> Record:
-        """Returns the rollout if it has saved this step and still allows it, or raises CONDITION_FAILED."""
-        record = await self._own(request.name)
-        if (record.job.id, record.saved.get("step")) != (request.id, request.step):
-            raise error(Reason.CONDITION_FAILED, f"step {request.step} is not the job's latest")
-        if record.job.paused or (record.saved["action"] in GIVING and not record.is_active):
-            raise error(Reason.CONDITION_FAILED, f"rollout {request.name} is {record.state}")
-        return record
 
-
-def _check_start(request: pb.RolloutsStartRequest) -> None:
-    if len(request.request_id.encode()) > REQUEST_ID_BYTES_MAX:
-        raise invalid("request_id", f"has more than {REQUEST_ID_BYTES_MAX} bytes")
-    plans.complete(request.plan)
+def _check_step(record: Record, request: pb.RolloutsStepRequest | DeviceStep) -> None:
+    """Raises CONDITION_FAILED unless the rollout has saved this step, and still allows it."""
+    if (record.job.id, record.saved.get("step")) != (request.id, request.step):
+        raise error(Reason.CONDITION_FAILED, f"step {request.step} is not the job's latest")
+    if record.job.paused or (record.saved["action"] in GIVING and not record.is_active):
+        raise error(Reason.CONDITION_FAILED, f"rollout {request.name} is {record.state}")
 
 
 def _check_is_standing(plan: pb.RolloutPlan, rules: DeviceRules, namespace: str) -> None:
@@ -212,7 +156,7 @@ def _wanted(record: Record, action: int) -> tuple[str, bool]:
         raise invalid("action", "must be PAUSE, RESUME, ABORT or UNDO")
     if action == _Change.ACTION_ABORT and record.goal != Goal.UNDO:
         return Goal.ABORT, False
-    if not record.is_active:
+    if not (record.is_active or (record.stands and action == _Change.ACTION_RESUME)):
         raise invalid("name", f"rollout {record.job.name} is {record.state}: to continue, start a new one")
     return Goal.RUN, action == _Change.ACTION_PAUSE
 

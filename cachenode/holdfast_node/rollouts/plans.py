@@ -10,10 +10,13 @@ from holdfast._shared.device_names import DEVICE_BYTES_MAX
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.selection import Selection
 from holdfast._shared.protocol.argument_types import invalid
+from holdfast._shared.protocol.arguments import check_name
+from holdfast.errors import HoldfastError
 from holdfast.v1 import rollouts_pb2 as pb
 
 from holdfast_node.feature_levels import SAFE_DEFAULTS_LEVEL
 
+REQUEST_ID_BYTES_MAX: Final = 64
 MONTH_MS: Final = 30 * 86_400_000
 _NUMBERS: Final = {  # default, lowest, highest
     "growth": (5, 1.01, 1000),
@@ -39,9 +42,31 @@ def complete(plan: pb.RolloutPlan) -> None:
     Selection(plan.selection)
     _check_values(plan)
     chosen = plan.selection
-    if plan.standing and (plan.devices or chosen.where or chosen.differs or chosen.silent_ms):
+    if plan.standing and (
+        plan.devices or chosen.where or chosen.differs or chosen.silent_ms or chosen.default_problems
+    ):
         why = "a device could join the group by what it reports, and receive the group's settings"
         raise invalid("standing", f"selects only by prefix and labels. With conditions, {why}")
+    if not plan.standing and (plan.group or plan.HasField("priority")):
+        raise invalid(
+            "standing", "must be set for a group's name or priority (on the command line, --standing)"
+        )
+
+
+def check_start(request: pb.RolloutsStartRequest) -> None:
+    """Completes the plan of a request, and raises INVALID if the request is not valid."""
+    plan = request.plan
+    check_request_id(request.request_id)
+    complete(plan)
+    if plan.desired == "{}" and not plan.HasField("priority"):
+        raise empty_patch()
+    if plan.group:
+        check_name(plan.group, "group", "group name")
+
+
+def check_request_id(request_id: str) -> None:
+    if len(request_id.encode()) > REQUEST_ID_BYTES_MAX:
+        raise invalid("request_id", f"has more than {REQUEST_ID_BYTES_MAX} bytes")
 
 
 def check_scope(request: pb.RolloutsStartRequest, feature_level: int) -> None:
@@ -69,16 +94,18 @@ def check_names(devices: MutableSequence[str]) -> None:
 
 def _check_values(plan: pb.RolloutPlan) -> None:
     patch = patches.patch_of(plan.desired or "{}", "desired")
-    if not patch:
-        raise invalid("desired", "is empty: name a field to set or delete")
+    if not patch and not plan.standing:  # a group's change may be its priority, or its deletion
+        raise empty_patch()
     for path, value in patches.fields(patch).items():
         if value == {}:
             raise invalid(
                 patches.where(("desired", *path)), "is an empty object: name its fields, or delete it"
             )
-        if value is None and plan.standing:
-            raise invalid(patches.where(("desired", *path)), "a standing rollout cannot delete a field")
     plan.desired = patches.dumps(patch)
+
+
+def empty_patch() -> HoldfastError:
+    return invalid("desired", "is empty: name a field to set or delete")
 
 
 def canary_size(plan: pb.RolloutPlan, total: int) -> int:

@@ -7,24 +7,23 @@ from __future__ import annotations
 
 import asyncio
 import json
-import math
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import lru_cache
 from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
+import msgspec
 from google.protobuf import json_format
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.store import Store
 from holdfast._shared.job_keys import DEFINITIONS, LEASES, PARTS, STATES, STATUSES
 from holdfast._shared.jobs.deletion import advising_if_full
-from holdfast._shared.jobs.entries import CACHED_BYTES_MAX, DEFINITION_BYTES_MAX, Entry, entry_of
-from holdfast._shared.jobs.records import Job
+from holdfast._shared.jobs.entries import DEFINITION_BYTES_MAX, Entry, entry_of
+from holdfast._shared.jobs.records import Job, Status
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.rollouts import ACTIVE, ENDS, KIND, Goal, state_of, verdicts_of
+from holdfast._shared.rollouts import ACTIVE, ENDS, KIND, Goal, has_passed, mark_id, state_of, verdicts_of
 from holdfast._shared.text import count_text, span_text
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import cache_pb2 as cache
@@ -32,8 +31,8 @@ from holdfast.v1 import rollouts_pb2 as pb
 
 from holdfast_node.jobs.guards import remove_jobs, set_home
 from holdfast_node.jobs.listing import abort_reason, read_jobs
+from holdfast_node.limits import TXN_BYTES_MAX, TXN_OPERATIONS_MAX
 from holdfast_node.rollouts import plans, ranks
-from holdfast_node.rollouts.change import Change
 
 GUARD: Final = ".rollouts"
 """The name of the guard key, which is stored among the job states. No job can have this name."""
@@ -42,8 +41,12 @@ LISTED_IN_A_TURN: Final = 10
 LISTED_BYTES_MAX: Final = 1024
 OTHER_BYTES: Final = 1024
 """The approximate size of a job's status and keys."""
-GROUPS_KNOWN_MS: Final = 10_000
-"""How long a list of groups is used at most. A restore can bring one back without changing the guard."""
+AT_ONCE: Final = "stands_at_once"
+"""The setting of a standing rollout that has no stages."""
+START_BY: Final = "start_by_ms"
+"""The setting of a standing rollout whose change is not known to be in its group's rule. See standing.py."""
+BATCH_BYTES: Final = TXN_BYTES_MAX // 2
+"""The size after which a transaction takes no further job."""
 _NEW_FIELDS: Final = (
     "namespace",
     "name",
@@ -81,20 +84,49 @@ class Record:
         return state_of(self.goal, self.saved, self.job.generation, is_paused=self.job.paused)
 
     @property
-    def phase(self) -> str:
-        """Its state, except that a standing rollout counts as standing once a stage has room for everyone."""
-        has_room = self.saved.get("limit", -1) >= self.job.settings.get("total", math.inf)
-        return "standing" if self.state == "running" and self.plan.standing and has_room else self.state
-
-    @property
     def is_active(self) -> bool:
         """Whether the rollout may still give its change to a device."""
         return self.state in ACTIVE
 
     @property
-    def seniority(self) -> tuple[int, str]:
-        """A key that sorts rollouts by their start."""
-        return self.job.created_ms, self.job.name
+    def change_id(self) -> int:
+        """The id of its marks, and of its change in a group's rule."""
+        return mark_id(self.job.id)
+
+    @property
+    def is_standing(self) -> bool:
+        """`plan.standing`, also before the plan is decoded."""
+        plan = self.job.settings.get("plan")
+        return isinstance(plan, dict) and bool(plan.get("standing"))
+
+    @property
+    def is_counted(self) -> bool:
+        return "total" in self.job.settings
+
+    @property
+    def is_starting(self) -> bool:
+        """Whether its change may have yet to reach its group's rule."""
+        return isinstance(self.job.settings.get(START_BY), int)
+
+    @property
+    def has_passed(self) -> bool:
+        return has_passed(self.job.settings, self.saved)
+
+    @property
+    def is_staging(self) -> bool:
+        """Whether it gives its change in stages, and so claims the fields."""
+        return self.is_active and not self.has_passed
+
+    @property
+    def stands(self) -> bool:
+        """Whether its change counts for all members of its group, as far as the job knows."""
+        return self.has_passed and not self.is_starting and self.state in (*ACTIVE, "standing")
+
+    @property
+    def may_be_pruned(self) -> bool:
+        """An abort that no operator has acted on stays. So does a group of 0.7.0, until it is rewritten."""
+        is_unserved = self.state == "standing" and not self.saved.get("passed")
+        return self.state in ENDS and not is_unserved and not abort_reason(self.entry)
 
     @property
     def needs_worker(self) -> bool:
@@ -107,9 +139,13 @@ class Record:
         """
         if not self.needs_worker:
             return ""
+        if self.is_starting and self.is_active:
+            return "its start has not finished, so its group may be unchanged. If it failed, start it again"
         problem = _job_problem(entry)
         if self.is_active:
             return problem or patches.printable(str(self.saved.get("problem", "")))
+        if self.plan.standing:
+            return problem and f"every sync obeys, but the stored documents are not rewritten yet: {problem}"
         return problem and f"the change is not taken back yet, so devices can still fetch it: {problem}"
 
     def set_devices(self, counts: Counter[str], by_rank: Counter[int]) -> None:
@@ -126,9 +162,9 @@ class Record:
         settings, saved = self.job.settings, self.saved
         rollout = pb.Rollout(
             namespace=self.job.namespace, name=self.job.name, plan=self.plan, state=self.state,
-            reason=saved.get("reason", ""), total=settings["total"], stage=saved.get("stage", 1),
+            stands=self.stands, total=settings["total"], stage=saved.get("stage", 1),
             limit=saved.get("limit", settings["canary"]), counts=saved.get("counts", settings["counts"]),
-            created_ms=self.job.created_ms,
+            created_ms=self.job.created_ms, reason=saved.get("reason") or settings.get("reason", ""),
         )  # fmt: skip
         rollout.plan.ClearField("devices")
         rollout.verdicts.update(verdicts_of(rollout.counts, rollout.state, saved.get("kept_bad", 0)))
@@ -149,10 +185,12 @@ def new_record(request: pb.RolloutsStartRequest, now_ms: int, home: int = 0) -> 
 
     The record has no devices until `set_devices` is called.
     """
-    settings = {
+    settings: dict[str, Any] = {
         "plan": json_format.MessageToDict(request.plan, preserving_proto_field_name=True),
         "goal": Goal.RUN.value, "request_id": request.request_id,
     }  # fmt: skip
+    if request.plan.standing and request.plan.canary_percent == 100:
+        settings[AT_ONCE] = True
     _check_size(settings)
     job = Job(
         namespace=request.namespace,
@@ -195,48 +233,27 @@ def _completed(record: Record) -> pb.Rollout | None:
     return None
 
 
+def decoded(outlines: Iterable[Record]) -> list[Record]:
+    """Returns the records with their plans, without the damaged ones."""
+    return [each for each in outlines if _completed(each) is not None]
+
+
 def _record(entry: Entry) -> Record | None:
     record = _outline(entry)
     return record if record is not None and _completed(record) is not None else None
 
 
-class Group(NamedTuple):
-    """What never changes about a standing rollout. `change` knows no schema."""
+class Jobs(NamedTuple):
+    """The jobs of a namespace at one reading.
 
-    seniority: tuple[int, str]
-    change: Change
+    Attributes:
+        names: Those of the jobs of all kinds.
+        rollouts: Oldest first. Their plans are empty until they are passed to `decoded`.
+    """
 
-
-class _Reading(NamedTuple):
-    groups: list[Group]
     guard: int
-    at_ms: int
-
-
-class KnownGroups:
-    """The groups that a node has read recently. They are valid while their namespace's guard is unchanged."""
-
-    def __init__(self) -> None:
-        self._readings: dict[str, _Reading] = {}
-
-    def get(self, namespace: str, guard: int, now_ms: int) -> list[Group] | None:
-        self._readings = {
-            name: each for name, each in self._readings.items() if abs(now_ms - each.at_ms) <= GROUPS_KNOWN_MS
-        }
-        reading = self._readings.get(namespace)
-        return reading.groups if reading and reading.guard == guard else None
-
-    def put(self, namespace: str, guard: int, now_ms: int, groups: list[Group]) -> None:
-        self._readings[namespace] = _Reading(groups, guard, now_ms)
-
-
-@lru_cache(maxsize=1024)
-def _group_in(path: str, definition: bytes) -> Group | None:
-    """It is cached, because all groups are read again whenever a rollout has started."""
-    record = _record(entry_of(path, 1, definition, None, None))
-    if record is None or not record.plan.standing:
-        return None
-    return Group(record.seniority, Change(record.plan, record.job.name, record.job.id))
+    names: set[str]
+    rollouts: list[Record]
 
 
 async def listed(entries: Iterable[Entry], limit: int) -> list[pb.Rollout]:
@@ -263,8 +280,8 @@ async def listed(entries: Iterable[Entry], limit: int) -> list[pb.Rollout]:
 class Records:
     """The rollouts of one namespace. Methods raise HoldfastError."""
 
-    def __init__(self, jobs: Store, namespace: str, known: KnownGroups) -> None:
-        self._jobs, self._namespace, self._known = jobs, namespace, known
+    def __init__(self, jobs: Store, namespace: str) -> None:
+        self._jobs, self._namespace = jobs, namespace
 
     def _key(self, part: str, name: str) -> bytes:
         return f"{part}{self._namespace}/{name}".encode()
@@ -279,10 +296,6 @@ class Records:
 
     async def guard(self) -> int:
         return (await self._read(STATES, GUARD))[1]
-
-    async def is_taken(self, name: str) -> bool:
-        """Returns whether a job of any kind has this name."""
-        return bool((await self._read(DEFINITIONS, name))[1])
 
     async def find(self, name: str) -> Record | None:
         definition, revision = await self._read(DEFINITIONS, name)
@@ -300,31 +313,11 @@ class Records:
     async def _entries(self, *parts: str) -> list[Entry]:
         return (await read_jobs(self._jobs, [f"{part}{self._namespace}/" for part in parts])).entries
 
-    async def active(self) -> list[Record]:
-        """Returns the active rollouts, oldest first. No other plans are decoded."""
-        outlines = filter(None, map(_outline, await self._entries(DEFINITIONS, STATES)))
-        records = [each for each in outlines if each.is_active and _completed(each) is not None]
-        return sorted(records, key=lambda each: each.seniority)
-
-    async def groups(self) -> list[Group]:
-        """Returns the standing rollouts, oldest first. Some may have ended, or have been deleted."""
+    async def read(self) -> Jobs:
         guard = await self.guard()
-        now_ms = self._jobs.now_ms
-        groups = self._known.get(self._namespace, guard, now_ms)
-        if groups is None:
-            groups = await self._read_groups()
-            self._known.put(self._namespace, guard, now_ms, groups)
-        return groups
-
-    async def _read_groups(self) -> list[Group]:
-        entries = await self._entries(DEFINITIONS)
-        groups = [
-            (_group_in if len(each.definition) <= CACHED_BYTES_MAX else _group_in.__wrapped__)(
-                each.job.path, each.definition
-            )
-            for each in entries
-        ]
-        return sorted(filter(None, groups), key=lambda each: each.seniority)
+        entries = await self._entries(DEFINITIONS, STATES, STATUSES)
+        outlines = sorted(filter(None, map(_outline, entries)), key=lambda each: each.job.created_ms)
+        return Jobs(guard, {each.job.name for each in entries}, outlines)
 
     async def listed(self, limit: int) -> list[pb.Rollout]:
         """Returns the namespace's rollouts for Rollouts.List."""
@@ -338,43 +331,122 @@ class Records:
         lease, _ = await self._read(LEASES, record.job.name)
         return record.problem(entry_of(record.job.path, 0, record.entry.definition, status, lease or None))
 
-    async def create(self, record: Record, guard: int) -> bool:
-        """Stores a new rollout. Returns False if the name is taken or `guard` has changed."""
-        definition, *others = (self._key(part, record.job.name) for part in PARTS)
-        guard_key = self._key(STATES, GUARD)
-        compares = [{"key": definition, "revision": 0}, {"key": guard_key, "revision": guard}]
-        steps = [
-            _put(definition, {name: getattr(record.job, name) for name in _NEW_FIELDS}),
-            _put(guard_key, {}),
-        ]
-        with advising_if_full():
-            return await self._txn(compares, steps + [{"key": key, "delete": {}} for key in others])
+    async def create(self, records: Sequence[Record], guard: int) -> bool:
+        """Stores new rollouts. Returns False if `guard` has changed, or a name is taken.
 
-    async def trim(self, capacity_bytes: int) -> None:
+        Many rollouts need several transactions, so some may be stored even then. A record with a revision
+        replaces that definition.
+        """
+        guard_key = self._key(STATES, GUARD)
+        compares = [{"key": guard_key, "revision": guard}]
+        writes = [
+            self._replacing(each, {name: getattr(each.job, name) for name in _NEW_FIELDS}) for each in records
+        ]
+        for batch in _batches(writes):
+            with advising_if_full():
+                if not await self._write(batch, compares, [_put(guard_key, {})]):
+                    return False
+            compares = []
+        return True
+
+    def _replacing(
+        self, record: Record, definition: object, others: dict[str, object] | None = None
+    ) -> _Write:
+        """Returns the write that leaves a job only this definition, and the values in `others`."""
+        steps = []
+        for part in PARTS:
+            key, value = (
+                self._key(part, record.job.name),
+                {DEFINITIONS: definition, **(others or {})}.get(part),
+            )
+            steps.append({"key": key, "delete": {}} if value is None else _put(key, value))
+        return _Write(record, steps)
+
+    async def finish_starts(self, records: Sequence[Record], ended: Container[str] = ()) -> bool:
+        """Records that these rollouts' changes are in the rules. Those named in `ended` need no worker.
+
+        Returns False if some job has changed since it was read.
+        """
+        has_all = True
+        for batch in _batches([self._finishing(each, has_ended=each.job.name in ended) for each in records]):
+            has_all &= await self._write(batch)
+        return has_all
+
+    def _finishing(self, record: Record, *, has_ended: bool) -> _Write:
+        job, now_ms = record.job, self._jobs.now_ms
+        settings = {name: value for name, value in job.settings.items() if name != START_BY}
+        definition = record.entry.changed(settings=settings)
+        if not has_ended:
+            return _Write(record, [_put(self._key(DEFINITIONS, job.name), definition)])
+        saved = {"ended": "standing", "passed": True, "limit": 0, "counts": {}}
+        status = Status(
+            phase="done", generation=definition["generation"], worker="", since_ms=now_ms, updated_ms=now_ms
+        )
+        write = self._replacing(record, definition, {STATES: saved, STATUSES: msgspec.to_builtins(status)})
+        return write._replace(saved=saved)
+
+    async def trim(self, jobs: Jobs, capacity_bytes: int) -> None:
         """Deletes the oldest ended rollouts until the remaining ended ones fit in `capacity_bytes`.
 
-        The latest always stays, and so does an aborted rollout that no operator has acted on yet.
+        The latest always stays.
         """
-        outlines = filter(None, map(_outline, await self._entries(DEFINITIONS, STATES, STATUSES)))
-        ended = [each.entry for each in outlines if each.state in ENDS and not abort_reason(each.entry)]
+        ended = [each.entry for each in jobs.rollouts if each.may_be_pruned]
         ended.sort(key=lambda each: -(each.status.updated_ms if each.status else each.job.created_ms))
         sizes = accumulate(len(each.definition) + len(each.state) + OTHER_BYTES for each in ended)
         await remove_jobs(self._jobs, ended[max(1, sum(size <= capacity_bytes for size in sizes)) :])
 
-    async def change(self, record: Record, goal: str, *, is_paused: bool) -> bool:
-        """Stores a rollout's goal and paused flag. Returns False if its job changed since it was read."""
-        old, key = record.entry, self._key(DEFINITIONS, record.job.name)
-        put = _put(key, old.changed(settings=old.job.settings | {"goal": goal}, paused=is_paused))
-        record.entry = entry_of(old.job.path, old.revision, put["put"]["value"], None, None)
-        return await self._txn([{"key": key, "revision": old.revision}], [put])
+    async def remove(self, records: Sequence[Record]) -> None:
+        """Deletes rollouts, unless their jobs have changed since they were read."""
+        await remove_jobs(self._jobs, [each.entry for each in records])
+
+    async def change(self, record: Record, goal: str, *, is_paused: bool, reason: str = "") -> bool:
+        """Stores a rollout's goal and paused flag. Returns False if its job changed since it was read.
+
+        `reason` says why a node has aborted it.
+        """
+        settings = record.job.settings | {"goal": goal} | ({"reason": reason} if reason else {})
+        definition = record.entry.changed(settings=settings, paused=is_paused)
+        return await self._write(
+            [_Write(record, [_put(self._key(DEFINITIONS, record.job.name), definition)])]
+        )
 
     async def set_home(self, record: Record, home: int) -> None:
         """Stores the namespace's `home` id in the rollout's job, unless the job has changed meanwhile."""
         await set_home(self._jobs, record.entry, home)
 
-    async def _txn(self, compares: list[Any], steps: list[Any]) -> bool:
-        txn: Any = {"compares": compares, "then": steps}
-        return (await self._jobs.ask(cache.Operation(txn=txn))).txn.succeeded
+    async def _write(
+        self, writes: Sequence[_Write], compares: Sequence[Any] = (), steps: Sequence[Any] = ()
+    ) -> bool:
+        """Stores the writes and updates their records, or returns False if one of the jobs has changed."""
+        unchanged = [{"key": it.steps[0]["key"], "revision": it.record.entry.revision} for it in writes]
+        then = [step for each in writes for step in each.steps]
+        txn: Any = {"compares": [*unchanged, *compares], "then": [*then, *steps]}
+        result = await self._jobs.ask(cache.Operation(txn=txn))
+        for record, (put, *_), saved in writes if result.txn.succeeded else ():
+            record.entry = entry_of(record.job.path, result.revision, put["put"]["value"], None, None)
+            record.saved = saved or record.saved
+        return result.txn.succeeded
+
+
+class _Write(NamedTuple):
+    """The steps that change one job. The first puts its definition. `saved` is its new state, if any."""
+
+    record: Record
+    steps: list[Any]
+    saved: dict[str, Any] | None = None
+
+
+def _batches(writes: Iterable[_Write]) -> Iterator[list[_Write]]:
+    """Divides writes into transactions, which have room for one more step."""
+    batch, size = list[_Write](), 0
+    for write in writes:
+        if len(batch) == (TXN_OPERATIONS_MAX - 1) // len(PARTS) or size > BATCH_BYTES:
+            yield batch
+            batch, size = [], 0
+        batch.append(write)
+        size += len(write.steps[0]["put"]["value"])
+    if batch:
+        yield batch
 
 
 def _put(key: bytes, value: object) -> Any:
@@ -383,6 +455,9 @@ def _put(key: bytes, value: object) -> Any:
 
 def awaited(rollout: pb.Rollout) -> str:
     """Describes what the rollout is waiting for, or returns "" if it has ended or was not started."""
+    if rollout.state == "running" and rollout.stands:
+        count = count_text(rollout.counts.get("waiting", 0), "device")
+        return f"the worker to rewrite {count}. Every sync already gets the values"
     if rollout.state == "running":
         return _awaited_in_stage(rollout)
     if rollout.state == "undoing" and (count := rollout.counts.get("reverting", 0)):
@@ -390,7 +465,6 @@ def awaited(rollout: pb.Rollout) -> str:
         return f"{count_text(count, 'device')} to report the earlier values within {limit}, and keep them"
     return {
         "paused": f"`holdfast rollout resume {rollout.name} -n {rollout.namespace}`",
-        "standing": "devices that join or leave the group",
         "aborting": "the worker to take the change back from the devices that have not fetched it",
         "undoing": "the worker to restore the earlier values",
     }.get(rollout.state, "")

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any, Final, cast
+from weakref import WeakValueDictionary
 
+from holdfast._shared.documents.groups import GroupStore
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.job_keys import JOBS_NAMESPACE, PARTS
 from holdfast._shared.protocol.arguments import check_name, checked_namespace
@@ -28,7 +31,8 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.rollouts.methods import Methods
 from holdfast_node.rollouts.plans import check_scope
-from holdfast_node.rollouts.records import KnownGroups, Records, listed
+from holdfast_node.rollouts.records import Records, listed
+from holdfast_node.rollouts.starting import Host
 from holdfast_node.rollouts.steps import Allowed, DeviceStep
 
 NAMES: Final = ("Start", "Get", "List", "Change", "Survey", "Step")
@@ -48,15 +52,12 @@ class RolloutsService:
         context: NodeContext,
         core: NodeCore,
         store: Callable[[str, Call], ClusterStore],
+        group_store: Callable[[str, Call], GroupStore],
         create_namespace: Handler,
     ) -> None:
-        self._context, self._core, self._store, self._create_namespace = (
-            context,
-            core,
-            store,
-            create_namespace,
-        )
-        self._known_groups = KnownGroups()
+        self._context, self._core, self._store, self._group_store = context, core, store, group_store
+        self._create_namespace = create_namespace
+        self._turns = WeakValueDictionary[str, asyncio.Lock]()
 
     def methods(self) -> list[Method]:
         """Returns the gRPC methods of the Rollouts service."""
@@ -72,19 +73,34 @@ class RolloutsService:
             check_name(request.name, "name", "rollout name")
         if method == "start":
             check_scope(request, context.feature_level)
-        if method == "start" and call.timeout_s is None:  # the usual 5 s are too short for a large fleet
+        store = await self.opened(namespace, call, to_start=method == "start")
+        return await getattr(Methods(*self.parts_for(store)), method)(request)
+
+    async def opened(self, namespace: str, call: Call, *, to_start: bool) -> ClusterStore:
+        """Returns the store of a namespace that exists. With `to_start`, it can also have new rollouts."""
+        if to_start and call.timeout_s is None:  # the usual 5 s are too short for a large fleet
             call.deadline = call.began + limits.TIMEOUT_MS_MAX / 1000
         store = self._store(namespace, call)
         await store.read(b"\xff")  # shows whether the namespace exists, and is the primary
-        if method == "start":
+        if to_start:
             self._check_namespace(namespace, is_primary=not store.age_ms)
-        return await getattr(self._methods(store), method)(request)
+        return store
 
-    def _methods(self, store: ClusterStore) -> Methods:
-        records = Records(self._store(JOBS_NAMESPACE, store.call), store.namespace, self._known_groups)
-        return Methods(
-            store, records, partial(self._prepare, records, store.call), partial(self._home, store.namespace)
-        )
+    def parts_for(self, store: ClusterStore) -> tuple[ClusterStore, Records, GroupStore, Host]:
+        """Returns the arguments of `Methods` for the call of a store."""
+        namespace, call = store.namespace, store.call
+        records = Records(self._store(JOBS_NAMESPACE, call), namespace)
+        host = Host(partial(self._prepare, call), partial(self._home, namespace), partial(self._turn, store))
+        return store, records, self._group_store(namespace, call), host
+
+    @asynccontextmanager
+    async def _turn(self, store: ClusterStore) -> AsyncIterator[None]:
+        lock = self._turns.setdefault(store.namespace, asyncio.Lock())
+        await store.wait_for(lock)
+        try:
+            yield
+        finally:
+            lock.release()
 
     def add_steps_to(self, writer: DeviceWriter) -> None:
         """Lets the node's writer of documents apply the steps of rollouts."""
@@ -94,7 +110,7 @@ class RolloutsService:
         self, step: cache_pb2.DeviceStep, inputs: Inputs, rules: str, checked_ms: int
     ) -> Allowed:
         store = cast("ClusterStore", inputs.store)
-        return await self._methods(store).allow(step, inputs, rules, checked_ms)
+        return await Methods(*self.parts_for(store)).allow(step, inputs, rules, checked_ms)
 
     def _home(self, namespace: str) -> int:
         if (space := self._core.namespaces.get(namespace)) is None:
@@ -115,8 +131,8 @@ class RolloutsService:
         if namespace == JOBS_NAMESPACE or (space is not None and space.eviction.evicts):
             raise messages.invalid("namespace", f"{namespace} cannot have devices: use the fleet's namespace")
 
-    async def _prepare(self, records: Records, call: Call, dry_run: bool) -> None:
-        """Creates the namespace of jobs, waits until this node knows it, and makes room in it."""
+    async def _prepare(self, call: Call, dry_run: bool) -> int:
+        """Creates the namespace of jobs, and waits until this node knows it. This is `Host.prepare`."""
         if JOBS_NAMESPACE not in self._core.namespaces:
             try:
                 named = placement_pb2.Namespace(name=JOBS_NAMESPACE)
@@ -128,7 +144,7 @@ class RolloutsService:
                 if exc.field != "namespace.name" or len(others) >= NAMESPACES_MAX:
                     raise
             if dry_run:
-                return
+                return 0
         while (space := self._core.namespaces.get(JOBS_NAMESPACE)) is None:
             if self._context.now() > call.deadline:
                 raise error(Reason.DEADLINE, f"this node does not know the namespace {JOBS_NAMESPACE} yet")
@@ -136,5 +152,4 @@ class RolloutsService:
         if space.eviction.evicts:
             why = "was not made for jobs, and could lose them: move its keys away, and delete it"
             raise messages.invalid("namespace", f"{JOBS_NAMESPACE} {why}")
-        if not dry_run:
-            await records.trim(space.budget_bytes // max(ENDED_SHARES_MIN, 2 * len(self._core.namespaces)))
+        return space.budget_bytes // max(ENDED_SHARES_MIN, 2 * len(self._core.namespaces))

@@ -248,6 +248,11 @@ class Groups:
         return [rule for rule in self.rules if not rule.is_deleted]
 
     @cached_property
+    def tried(self) -> Sequence[GroupChange]:
+        """The changes of all groups that are being tried."""
+        return [change for rule in self.rules for change in rule.changes if change.state is State.TRYING]
+
+    @cached_property
     def by_selection(self) -> Mapping[tuple[str, str], GroupRule]:
         return {rule.selection: rule for rule in self.live}
 

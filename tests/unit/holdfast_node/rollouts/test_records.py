@@ -13,7 +13,7 @@ from holdfast.errors import InvalidError
 from holdfast.v1 import cache_pb2
 from holdfast.v1 import rollouts_pb2 as pb
 from holdfast_node.rollouts import plans
-from holdfast_node.rollouts.records import KnownGroups, Records, listed, new_record
+from holdfast_node.rollouts.records import Records, listed, new_record
 
 
 def record_of(name, created_ms=7):
@@ -53,8 +53,8 @@ def test_a_change_keeps_the_fields_of_newer_releases():
     """Those of the definition and of its settings. The fields have the order of 0.3.0."""
     keys, record, key = Keys(), record_of("a"), b"v1/jobs/fleet/a"
     record.set_devices(Counter(waiting=1), Counter())
-    records = Records(keys, "fleet", KnownGroups())
-    asyncio.run(records.create(record, 0))
+    records = Records(keys, "fleet")
+    asyncio.run(records.create([record], 0))
     begin = (
         '{"namespace": "fleet", "name": "a", "kind": "rollout", "format": 1, "id": "%s", "generation": 1, '
     )
