@@ -2,37 +2,51 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
-from holdfast._shared.documents import layers, marks
+from holdfast._shared.documents import marks, old_marks, patches
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.groups import State
 from holdfast._shared.documents.marks import Mark
-from holdfast._shared.documents.patches import Path
 from holdfast._shared.documents.selection import DAMAGE
-from holdfast._shared.rollouts import ACTIVE, RANK_MAX, Action, Outcome, Vacancy
+from holdfast._shared.rollouts import ACTIVE, RANK_MAX, Action, Outcome
 from holdfast.errors import HoldfastError, InvalidError, Reason
 
-from holdfast_node.rollouts import moves
+from holdfast_node.rollouts.candidates import draft_of_trial
 from holdfast_node.rollouts.change import Change, Draft
-from holdfast_node.rollouts.claims import Claims
+from holdfast_node.rollouts.claims import check_claims
+from holdfast_node.rollouts.members import Member, state_in
 from holdfast_node.rollouts.ranks import rank_of
 from holdfast_node.rollouts.surroundings import Surroundings
-from holdfast_node.rollouts.verdicts import Judge, Judgment, has_lost
+from holdfast_node.rollouts.verdicts import OVERRIDDEN, Judge, Judgment
 
 
 class Fleet:
-    """Judges and writes a rollout's devices during one call.
+    """Judges and writes a rollout's devices during one call, each under its `Document.groups`.
 
+    A group's change is treated like any other while it is being tried. After that, `Member` takes over.
     Methods raise HoldfastError, and Lacking if they need more of the surroundings.
     """
 
-    def __init__(self, change: Change, state: str, began_ms: int, around: Surroundings) -> None:
-        """`state` is the rollout's `Record.phase`."""
+    def __init__(
+        self, change: Change, state: str, began_ms: int, around: Surroundings, *, has_stood: bool = False
+    ) -> None:
+        """`state` is the rollout's state, and `has_stood` the result of `has_passed`."""
         self.change, self.state, self.began_ms, self._around = change, state, began_ms, around
-        self._is_active, self._claims = state in ACTIVE, Claims(change, around)
+        self._is_active, self._has_stood = state in ACTIVE, has_stood
 
-    def _is_outside_group(self, document: Document) -> bool:
-        return self._is_active and self.change.plan.standing and not self.change.selects(document)
+    def mark_in(self, document: Document) -> Mark | None:
+        """Returns the rollout's mark. It first converts a document of 0.7.0, which may replace marks."""
+        if document.record.marks and old_marks.is_due(document):
+            old_marks.convert(document)
+        return marks.find(document, self.change.id)
+
+    def _member(self, document: Document) -> Member | None:
+        """Returns None for an ordinary rollout, and while a group's change is being tried."""
+        if not self.change.plan.standing:
+            return None
+        state = state_in(document.groups.by_change.get(self.change.id), self.change, self.state)
+        return (
+            None if state is State.TRYING else Member(self.change, state, document, self._around, self._judge)
+        )
 
     # ---- judging ----
 
@@ -42,105 +56,65 @@ class Fleet:
         With `must_prove`, a device that already reports the values is UNCHANGED even before it is written.
         """
         try:
-            judgment = self._judgment(document, must_prove=must_prove)
+            if member := self._member(document):
+                return member.judgment(self.began_ms, has_stood=self._has_stood)
+            return self._judgment(document, must_prove=must_prove)
         except InvalidError as error:
-            judgment = Judgment(Outcome.REFUSED, error.message)
+            return Judgment(Outcome.REFUSED, error.message)
         except HoldfastError as error:
             if error.reason is not Reason.WRONG_TYPE:
                 raise
             return None
-        is_unserved = judgment and judgment.outcome is Outcome.REFUSED and self._is_active
-        return self._trial_or(document, judgment) if is_unserved else judgment
-
-    def judgment_after_step(self, document: Document) -> Judgment | None:
-        judgment = self.judgment(document)
-        is_unserved = judgment and judgment.outcome in (Outcome.LEFT, Outcome.WAITING)
-        return self._trial_or(document, judgment) if is_unserved else judgment
-
-    def _trial_or(self, document: Document, judgment: Judgment | None) -> Judgment | None:
-        """A device that cannot be served is still on trial, if it was before."""
-        trial = self._judge(document, mark) if (mark := marks.find(document, self.change.id)) else None
-        return trial if trial and trial.outcome in (Outcome.TRYING, Outcome.FAILED) else judgment
 
     def _judgment(self, document: Document, *, must_prove: bool) -> Judgment | None:
-        change = self.change
-        mark = marks.find(document, change.id)
-        if document.record.marks and self._is_outside_group(document):
-            has_it = mark is not None and not mark.withdrawn
-            if has_it or self._around.replaced(document, change):
-                return self._of_leaver(document, mark if has_it else None)
-        if mark is not None and not mark.withdrawn:
-            return self._of_holder(document, mark)
+        change, mark = self.change, self.mark_in(document)
+        if mark is not None and _is_served(mark):
+            if self.state == "undone":
+                change.restored(document, mark, self._around.conditions)  # raises if the undo is invalid
+            return self._judge(document, mark)
         if mark is not None and mark.HasField("given_ms") and not self._is_active:
             return self._judge(document, mark)
         if not change.selects(document):
-            return None if mark is None else self._of_former_member(document, mark)
-        if self._is_active and (must_prove or self._around.has_schema or change.may_refuse(document)):
+            return None
+        may_refuse = change.plan.standing or self._around.has_schema or change.may_refuse(document)
+        if self._is_active and (must_prove or may_refuse):
             judgment = self.prospect(document)
             if must_prove or judgment.outcome is Outcome.OVERRIDDEN:
                 return judgment
         return Judgment(Outcome.WAITING)
 
-    def _of_leaver(self, document: Document, mark: Mark | None) -> Judgment:
-        try:
-            if mark is not None and self._around.has_schema:
-                self._around.before_schema()
-                self.change.restored(document, mark, document.values("desired"))
-        except InvalidError as error:
-            return Judgment(
-                Outcome.LEFT, f"it has left the group, but cannot lose its defaults: {error.message}"
-            )
-        return Judgment(Outcome.LEFT, "it has left the group, and is about to get its earlier values")
-
-    def _of_former_member(self, document: Document, mark: Mark) -> Judgment | None:
-        """Judges a device that has left a group, as long as it has yet to answer."""
-        is_open = mark.restored or mark.HasField("owed_ms") or mark.has_refused
-        judgment = self._judge(document, mark) if is_open else None
-        return judgment if judgment and judgment.outcome not in (Outcome.UNDONE, Outcome.OVERRIDDEN) else None
-
-    def _of_holder(self, document: Document, mark: Mark) -> Judgment | None:
-        """Judges a device whose mark is not withdrawn."""
-        if self.state == "undone":
-            self._around.before_schema()
-            self.change.restored(document, mark, document.values("desired"))  # raises if the undo is invalid
-        if self.state == "aborting" and _has_unsent(document, mark):
-            return Judgment(Outcome.PENDING, "it has not received all of the change")
-        has_turn = self.state == "standing" or (self.state == "running" and mark.HasField("given_ms"))
-        if has_turn and (paths := self._lacking(document, mark)):
-            self._around.before_schema()
-            with suppress(InvalidError):
-                self.change.completed(document, mark, paths)
-                return Judgment(Outcome.WAITING)
-        return self._judge(document, mark)
-
     def prospect(self, document: Document) -> Judgment:
-        """Judges a selected device that does not have the change yet. Raises the same errors as `draft`.
+        """Judges a selected device that does not have the change yet.
 
-        Once the stages are over, a device with values of its own is written too, so that it has the defaults
-        when it needs them.
+        Raises INVALID if the change does not fit, or if an active rollout has a prior claim to a field.
         """
-        if (draft := self.draft(document)).fields:
-            is_partial = len(draft.fields) < len(self.change.values)
-            return Judgment(
-                Outcome.UNCHANGED if draft.is_unchanged else Outcome.WAITING, is_partial=is_partial
-            )
-        if self._only_covers(document, draft):
-            return Judgment(Outcome.WAITING)
-        return Judgment(Outcome.OVERRIDDEN, "it has values of its own")
+        if member := self._member(document):
+            return member.prospect()
+        if not (draft := self._draft(document)).fields:
+            return OVERRIDDEN
+        is_partial = len(draft.fields) < len(self.change.values)
+        return Judgment(Outcome.UNCHANGED if draft.is_unchanged else Outcome.WAITING, is_partial=is_partial)
 
     def _judge(self, document: Document, mark: Mark) -> Judgment | None:
         run = self._around.bridge_run() if document.record.connection.run else 0
+        values = self.change.values
         try:
-            return Judge(self.change.plan, self.change.values, document, mark, run).judgment(self.state)
+            if (
+                mark.group and not mark.withdrawn and None in values.values()
+            ):  # it may uncover a lower default
+                desired = document.values("desired")
+                values = {at: patches.at(desired, at) if it is None else it for at, it in values.items()}
+            return Judge(self.change.plan, values, document, mark, run).judgment(
+                is_running=self.state == "running"
+            )
         except DAMAGE:
             return None
 
     def candidate(self, document: Document, rank_max: int) -> Judgment | None:
         """Returns the device's judgment if it is waiting or refused, and its rank is at most `rank_max`."""
-        mark = marks.find(document, self.change.id)
-        is_ranked = rank_max <= RANK_MAX
-        has_place = mark is not None and (not mark.withdrawn or self._keeps_place(mark))
-        if has_place or (is_ranked and rank_of(document, self.began_ms) > rank_max):
+        mark, is_ranked = self.mark_in(document), rank_max <= RANK_MAX
+        is_served = mark is not None and _is_served(mark)
+        if is_served or (is_ranked and rank_of(document, self.began_ms) > rank_max):
             return None
         judgment = self.judgment(document, must_prove=is_ranked)
         if judgment is None or (
@@ -149,145 +123,69 @@ class Fleet:
             return None
         return judgment if judgment.outcome in (Outcome.WAITING, Outcome.REFUSED) else None
 
-    def _keeps_place(self, mark: Mark) -> bool:
-        """Returns whether a device that returns to the group needs no new place in a stage."""
-        return self.state == "running" and mark.standing and mark.HasField("given_ms")
+    def is_vacant(self, document: Document) -> bool:
+        """Returns whether a device holds a place in a stage, but has lost the change before it fetched it."""
+        if (mark := self.mark_in(document)) is None or not mark.HasField("given_ms"):
+            return False
+        was_sent = mark.unchanged or mark.restored_ms or mark.HasField("fetched_ms")
+        return not (was_sent or marks.paths_of(mark))
 
-    def vacancy(self, document: Document) -> Vacancy | None:
-        """Returns why a device holds a place in a stage but not the change, if it does."""
-        if (mark := marks.find(document, self.change.id)) is None or not mark.HasField("given_ms"):
-            return None
-        if _has_missed(mark):
-            return Vacancy.VACANT
-        if not self._keeps_place(mark):
-            return None
-        outcome = judgment.outcome if (judgment := self.judgment(document, must_prove=True)) else None
-        is_back = mark.withdrawn and self.change.selects(document) and outcome is not Outcome.REFUSED
-        if is_back or outcome is Outcome.WAITING:
-            return Vacancy.VACANT
-        is_unharmed = has_lost(mark) and not (mark.unproven or mark.trial.grave or mark.trial.signs_ms)
-        is_judged = outcome in (None, Outcome.OVERRIDDEN, Outcome.KEPT, Outcome.REFUSED)
-        return Vacancy.SPENT if is_unharmed and is_judged and not mark.HasField("owed_ms") else None
-
-    # ---- other rollouts ----
-
-    def draft(self, document: Document) -> Draft:
-        """Returns what the change would do to a document.
-
-        Raises INVALID if `Change.draft` does, or if an active rollout has a prior claim to a field.
-        """
-        self._claims.check_marks(document)
-        self._around.before_schema()
-        try:
-            draft = self.change.draft(document)
-        except InvalidError:  # the schema may only refuse the defaults of both groups together
-            if not (moved := self._draft_of_move(document, is_dry=True)):
-                raise
-            draft = moved
-        if self.change.plan.standing and draft.fields:
-            self._claims.check_older_groups(document, [each.path for each in draft.fields])
-        return draft
-
-    def _is_moving(self, document: Document) -> bool:
-        return self.change.plan.standing and moves.has_left_a_group(document, self._around)
-
-    def _draft_of_move(self, document: Document, *, is_dry: bool) -> Draft | None:
-        if not self._is_moving(document):
-            return None
-        return moves.draft_of_move(document, self.change, self._around, is_dry=is_dry)
-
-    def _only_covers(self, document: Document, draft: Draft) -> bool:
-        """Returns whether a device that takes no default gets them all the same, for a later reset."""
-        has_room = self.state == "standing" and layers.has_room(document, self.change.mark_bytes)
-        return has_room and bool(self._covered(document, draft))
-
-    def _covered(self, document: Document, draft: Draft) -> list[Path]:
-        given = [each.path for each in draft.fields]
-        is_group = self.change.plan.standing
-        return self._claims.unclaimed(
-            document, [path for path in self.change.values if is_group and path not in given]
-        )
-
-    def _lacking(self, document: Document, mark: Mark) -> list[Path]:
-        return self._claims.unclaimed(document, self.change.lacking(mark))
-
-    def _awaits_other_group(self, document: Document) -> bool:
-        """Returns whether another group is about to serve the device, and so to complete its move."""
-        for change, phase in self._around.groups_of(document):
-            mark = marks.find(document, change.id)
-            if phase == "standing" and change.id != self.change.id and (mark is None or mark.withdrawn):
-                judgment = Fleet(change, phase, 0, self._around).judgment(document)
-                if judgment and judgment.outcome is Outcome.WAITING:
-                    return True
-        return False
+    def _draft(self, document: Document) -> Draft:
+        if self.change.plan.standing:
+            rule = document.groups.by_change[self.change.id]
+            return draft_of_trial(self.change, rule, document, self._around.conditions)
+        check_claims(self.change, document, self._around)
+        return self.change.draft(document, self._around.conditions)
 
     # ---- writing ----
 
     def act(self, document: Document, mark: Mark | None, step: int, action: Action) -> bool:
         """Applies a step to a document that has this mark of the rollout. Returns whether it has changed."""
-        change, has_it = self.change, mark is not None and not mark.withdrawn
-        if action is Action.REFILL:
-            return mark is not None and self._refill(document, mark, step)
+        if member := self._member(document):
+            return member.act(step, action)
         if action is Action.GIVE:
             return self._give(document, mark, step)
-        if action is Action.UNDO and self._is_outside_group(document):
-            if self._awaits_other_group(document):
-                return False
-            return moves.leave(document, change, step, self._around)
-        if action is Action.WITHDRAW and mark is not None and has_it and not marks.is_new(mark):
-            return self._withdraw_fetched(document, mark, step)
-        change.take_back(document, step)
+        if action is Action.REFILL:
+            return mark is not None and self._refill(document, mark, step)
+        is_ordinary = not self.change.plan.standing  # only its rule can take back the change of a group
+        return is_ordinary and self._take_back(document, mark, step, action)
+
+    def _take_back(self, document: Document, mark: Mark | None, step: int, action: Action) -> bool:
+        if mark is None:
+            self.change.block(document, step, self._around.conditions)
+            return True
+        if action is Action.WITHDRAW and self._keeps_after_abort(document, mark):
+            return False
+        self.change.take_back(document, mark, step, self._around.conditions)
         return True
 
-    def _withdraw_fetched(self, document: Document, mark: Mark, step: int) -> bool:
-        """Takes back what a device may not have received although it has fetched something."""
-        outcome = judgment.outcome if (judgment := self._judge(document, mark)) else None
-        if marks.may_have_missed(mark) and outcome is not Outcome.FAILED:
-            self.change.take_back(document, step)
-            return True
-        is_suspect = mark.knows_unsets and outcome in (Outcome.TRYING, Outcome.FAILED)
-        if has_changed := _has_unsent(document, mark) or is_suspect > mark.is_suspect:
-            self.change.withdraw_unsent(document, mark, step)
-            mark.is_suspect |= is_suspect
-        return has_changed
+    def _keeps_after_abort(self, document: Document, mark: Mark) -> bool:
+        if mark.withdrawn or marks.is_new(mark):
+            return False
+        judgment = self._judge(document, mark)
+        return not marks.may_have_missed(mark) or (
+            judgment is not None and judgment.outcome is Outcome.FAILED
+        )
 
     def _refill(self, document: Document, mark: Mark, step: int) -> bool:
-        if not (vacancy := self.vacancy(document)):
+        if not self.is_vacant(document):
             return False
-        if vacancy == Vacancy.VACANT and not _has_missed(mark):
-            return self._give(document, mark, step, has_place=True)
-        if mark.standing and not mark.withdrawn and (marks.is_new(mark) or not marks.paths_of(mark)):
-            self.change.take_back(document, step)  # it may get the defaults again, in another turn
-        mark.step, mark.covered = step, ""
+        mark.step = step
         mark.ClearField("given_ms")
         return True
 
-    def _give(self, document: Document, mark: Mark | None, step: int, *, has_place: bool = False) -> bool:
+    def _give(self, document: Document, mark: Mark | None, step: int) -> bool:
         change = self.change
-        if not change.selects(document):
+        if not change.selects(document) or (mark is not None and _is_served(mark)):
             return False
-        if mark is not None and not mark.withdrawn:
-            if paths := self._lacking(document, mark):
-                change.completed(document, mark, paths).store(document)
-                mark.step, mark.knows_unsets = step, True
-            return bool(paths)
-        draft = self.draft(document)
-        if not (draft.fields or has_place or self._only_covers(document, draft)):
+        if not (draft := self._draft(document)).fields:
             return False
-        if draft.is_move or (self._is_moving(document) and not self._awaits_other_group(document)):
-            draft = self._draft_of_move(document, is_dry=False) or draft
-        change.give(document, draft, step, self._covered(document, draft))
-        if has_place and draft.fields and draft.is_unchanged:  # its report must not spare it the soak time
-            given = document.record.marks[-1]
-            given.unchanged, given.fetched_ms, given.answered = False, given.given_ms, True
+        change.give(
+            document, draft, step, document.groups.by_change[change.id].name if change.plan.standing else ""
+        )
         return True
 
 
-def _has_missed(mark: Mark) -> bool:
-    """Returns whether a device has lost the change, or a default, before it has fetched any."""
-    was_sent = mark.unchanged or mark.restored_ms or mark.HasField("fetched_ms") or mark.HasField("owed_ms")
-    return not was_sent and (has_lost(mark) or not marks.paths_of(mark))
-
-
-def _has_unsent(document: Document, mark: Mark) -> bool:
-    return bool(mark.covered or marks.awaited_paths(document.record, mark))
+def _is_served(mark: Mark) -> bool:
+    """A member that has lost a candidate unseen may try it later, since no value of its own is at stake."""
+    return not mark.withdrawn and (not mark.group or mark.HasField("given_ms") or bool(marks.paths_of(mark)))

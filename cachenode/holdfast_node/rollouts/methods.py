@@ -9,7 +9,7 @@ from holdfast._shared.documents.groups import Groups, GroupStore
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.rollouts import BATCH_MAX, GIVING, VERDICTS, Action, Goal, Outcome, Vacancy
+from holdfast._shared.rollouts import BATCH_MAX, GIVING, OUTCOMES_ASKED, VERDICTS, Action, Goal
 from holdfast.errors import Reason, error
 from holdfast.keys import KEY_BYTES_MAX, KeyRange
 from holdfast.v1 import rollouts_pb2 as pb
@@ -107,7 +107,9 @@ class Methods:
                     break
         if not selector.is_by_names:  # those that this node has judged came after their shard's
             tally.devices.sort(key=lambda each: store.place_of(each.device.encode()))
-        return pb.RolloutsSurveyResponse(**tally.fields(), next=following, now_ms=store.now_ms)
+        return pb.RolloutsSurveyResponse(
+            **tally.fields(), next=following, now_ms=store.now_ms, stands=selector.stands
+        )
 
     async def _selector(self, request: pb.RolloutsSurveyRequest) -> Selector:
         inputs = Inputs(self._store)
@@ -119,9 +121,9 @@ class Methods:
         return Selector(record, around, query, search, request.devices)
 
     async def step(self, request: pb.RolloutsStepRequest) -> pb.RolloutsStepResponse:
-        record, _ = await self._aligned(request.name)
+        record, groups = await self._aligned(request.name)
         _check_step(record, request)
-        return await run_step(self._store, request, record.saved["batch"][:BATCH_MAX], record.plan)
+        return await run_step(self._store, request, record.saved["batch"][:BATCH_MAX], record.plan, groups)
 
     async def allow(self, request: DeviceStep, inputs: Inputs, rules: str, checked_ms: int) -> Allowed:
         """Reads a rollout for the writer of one of its devices. This is an `Allow`."""
@@ -162,7 +164,7 @@ def _wanted(record: Record, action: int) -> tuple[str, bool]:
 
 
 def _check_survey(request: pb.RolloutsSurveyRequest) -> None:
-    if unknown := set(request.outcomes) - {*VERDICTS, *Outcome, *Vacancy}:
+    if unknown := set(request.outcomes) - OUTCOMES_ASKED:
         raise invalid("outcomes", f"{min(unknown)[:40]!r} is none of {', '.join(VERDICTS)}")
     if request.limit > PAGE_DEVICES:
         raise invalid("limit", f"must be at most {PAGE_DEVICES}, not {request.limit}")

@@ -6,8 +6,11 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from functools import partial
 from typing import Final
 
+from holdfast._shared.documents import gate
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.groups import State
 from holdfast._shared.documents.walk import SCAN_KEYS, Walk
+from holdfast._shared.rollouts import has_passed
 from holdfast.keys import KeyRange
 from holdfast.v1.device_record_pb2 import DeviceSearch
 
@@ -31,7 +34,11 @@ Found = tuple[list[Document], bytes]
 
 
 def fleet_of(record: Record, around: LookedUp) -> Fleet:
-    return Fleet(around.change_of(record), record.phase, record.job.created_ms, around)
+    """Raises BUSY for a group's rollout until the namespace has adopted its groups."""
+    if record.plan.standing and not around.inputs.groups.is_adopted:
+        raise gate.not_finalized(around.namespace, f"rollout {record.job.name} changes a group")
+    has_stood = has_passed(record.job.settings, record.saved)
+    return Fleet(around.change_of(record), record.state, record.job.created_ms, around, has_stood=has_stood)
 
 
 class Selector:
@@ -40,6 +47,7 @@ class Selector:
     Attributes:
         survey: Its tally has the devices that shards have counted. The owner counts the others.
         missing: The listed names that have no document.
+        stands: As in RolloutsSurveyResponse.
     """
 
     def __init__(
@@ -58,11 +66,19 @@ class Selector:
         query.selection.CopyFrom(record.plan.selection)
         search.plan.CopyFrom(record.plan)
         search.plan.ClearField("devices")
-        search.job_id, search.state, search.created_ms = job.id, record.phase, job.created_ms
+        search.job_id, search.state, search.created_ms = job.id, record.state, job.created_ms
         # Without `seals`, a node of 0.7.0 would judge documents as if they had no versions.
         search.home.CopyFrom(RolloutSearch.Home(seals=True, **self._store.home._asdict()))
         search.has_schema = around.has_schema
         self.survey, self.missing = Survey(fleet_of(record, around), query, search), list[str]()
+        search.has_stood = has_passed(job.settings, record.saved)
+        self.stands, change_id = False, self.survey.fleet.change.id
+        if rule := around.inputs.groups.by_change.get(change_id):
+            self.stands = any(it.id == change_id and it.state is State.STANDING for it in rule.changes)
+            if search.is_forecast:
+                search.rule.CopyFrom(rule.message())
+            else:
+                search.groups_revision = rule.revision
 
     @property
     def is_by_names(self) -> bool:
@@ -79,22 +95,19 @@ class Selector:
         return read(places, lambda: min(limit(), size))
 
     async def count(self, document: Document) -> None:
-        """Judges a device that `read` has yielded, and adds it to the tally."""
+        """Judges a device that the search concerns, and adds it to the tally."""
+        document.groups = self._around.inputs.groups
         self.survey.count(document, await self._around.inputs.supply(partial(self.survey.judgment, document)))
 
     async def _walk(self, places: KeyRange, limit: Callable[[], int]) -> AsyncGenerator[Found]:
         store, query, around = self._store, self._query, self._around
-        if self._plan.standing and not query.only_marked:
-            rivals = await around.inputs.supply(partial(around.older_rivals, self.survey.fleet.change))
-            self._search.has_no_older_rivals = not rivals
         self._tell_shards()
-        with Walk(store, query, ShardSurvey(query), places, SURVEY_KEYS) as walk:
+        examiner = ShardSurvey(query, around.inputs.groups, around.inputs.rules)
+        with Walk(store, query, examiner, places, SURVEY_KEYS) as walk:
             while True:
                 items, counts, following = await walk.next_part(limit())
                 self.survey.tally.add(RolloutTally.FromString(counts))
-                documents = [
-                    document_in(it.key, it.value, it.revision, store.now_ms, store.home) for it in items
-                ]
+                documents = [self._document(it.key, it.value, it.revision) for it in items]
                 yield [each for each in documents if each is not None], following
                 if not following:
                     return
@@ -118,5 +131,8 @@ class Selector:
             yield found, first.to_bytes(INDEX_BYTES) if first < len(self._names) else b""
 
     async def _read_name(self, device: str) -> Document | None:
-        store, key = self._store, device.encode()
-        return document_in(key, *await store.read(key), store.now_ms, store.home)
+        return self._document(key := device.encode(), *await self._store.read(key))
+
+    def _document(self, key: bytes, value: bytes, revision: int) -> Document | None:
+        store = self._store
+        return document_in(key, value, revision, store.now_ms, store.home)

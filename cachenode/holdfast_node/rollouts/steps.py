@@ -7,13 +7,13 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, NamedTuple
 
-from holdfast._shared.documents import marks
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.groups import Groups
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.store import Found, Store
 from holdfast._shared.documents.writing import Attempt, Draft, Effect, Write
-from holdfast._shared.rollouts import BATCH_MAX, Action
-from holdfast.errors import HoldfastError, InvalidError, Reason
+from holdfast._shared.rollouts import BATCH_MAX, Action, mark_id
+from holdfast.errors import HoldfastError, InvalidError, Reason, error
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import rollouts_pb2 as pb
 
@@ -56,6 +56,10 @@ class DeviceStep(Write):
         if not found.revision:
             return
         request, inputs, rules = self.request, attempt.inputs, attempt.inputs.schema()
+        if inputs.groups.revision < request.groups_revision:
+            raise error(
+                Reason.LAGGING, f"a shard does not have the change of rollout {request.name} yet: try again"
+            )
         self._read_rollout = partial(self._allow, request, inputs, rules, attempt.now_ms)
         self._allowed = inputs.fetched((request.name, request.id, request.step, rules), self._read_rollout)
 
@@ -64,7 +68,7 @@ class DeviceStep(Write):
             self._result = _GONE
             return Effect.NONE
         fleet, has_changed = self._allowed.fleet, self._act(document, attempt.inputs)
-        judgment, mark = fleet.judgment_after_step(document), marks.find(document, fleet.change.id)
+        judgment, mark = fleet.judgment(document), fleet.mark_in(document)
         self._result = result = cache.DeviceStepResult(outcome=judgment.outcome if judgment else "")
         if mark is not None and mark.step == self.request.step:
             result.given, result.freed = not mark.withdrawn, not mark.HasField("given_ms")
@@ -72,7 +76,7 @@ class DeviceStep(Write):
 
     def _act(self, document: Document, inputs: Inputs) -> bool:
         request, revision, (fleet, action, checked_ms) = self.request, document.key_revision, self._allowed
-        mark = marks.find(document, fleet.change.id)
+        mark = fleet.mark_in(document)
         if mark is not None and mark.step >= request.step:
             return False
         if revision != self._first_revision or document.record.created_ms >= checked_ms:
@@ -88,28 +92,34 @@ class DeviceStep(Write):
 
 
 async def run_step(
-    store: Store, request: pb.RolloutsStepRequest, devices: list[str], plan: pb.RolloutPlan
+    store: Store, request: pb.RolloutsStepRequest, devices: list[str], plan: pb.RolloutPlan, groups: Groups
 ) -> pb.RolloutsStepResponse:
     """Has each device's writer apply a step, and counts their outcomes.
 
-    Repeating the step changes nothing, and returns the same `given`.
+    Repeating the step changes nothing, and returns the same `given`. A writer must have the rollout's rule as
+    `groups` have it, or a later one.
     """
-    results = []
+    results, rule = [], groups.by_change.get(mark_id(request.id))
     for first in range(0, len(devices), size := scaled(WRITES_AT_ONCE, plan)):
         results += await gather_all(
-            _write(store, device, request) for device in devices[first : first + size]
+            _write(store, device, request, rule.revision if rule else 0)
+            for device in devices[first : first + size]
         )
     counts = Counter(each.outcome for each in results if each.outcome)
     given, freed = sum(each.given for each in results), sum(each.freed for each in results)
     return pb.RolloutsStepResponse(given=given, freed=freed, counts=counts)
 
 
-async def _write(store: Store, device: str, request: pb.RolloutsStepRequest) -> cache.DeviceStepResult:
-    step = cache.DeviceStep(device=device, name=request.name, id=request.id, step=request.step)
+async def _write(
+    store: Store, device: str, request: pb.RolloutsStepRequest, groups_revision: int
+) -> cache.DeviceStepResult:
+    step = cache.DeviceStep(
+        device=device, name=request.name, id=request.id, step=request.step, groups_revision=groups_revision
+    )
     try:
         result: cache.DeviceStepResult = await store.write(step)
-    except HoldfastError as error:
-        if error.reason is not Reason.WRONG_TYPE:
+    except HoldfastError as refusal:
+        if refusal.reason is not Reason.WRONG_TYPE:
             raise
         return _GONE
     return result

@@ -12,8 +12,9 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 from holdfast._shared.device_prefixes import DEFLATED, PLAIN
-from holdfast._shared.documents import marks
+from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.groups import NO_GROUPS, GroupRule, Groups
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.inputs import Lacking
 from holdfast._shared.documents.search import KEY_WORK, WORK_MAX, PageResult
@@ -41,7 +42,7 @@ class Tally:
 
     def __init__(self) -> None:
         self.counts, self.unmarked, self.ranks = Counter[str](), Counter[str](), Counter[int]()
-        self.step = self.kept_bad = self.due_ms = self.places = 0
+        self.step = self.kept_bad = self.places = 0
         self.devices: list[RolloutDevice] = []
 
     def add(self, other: RolloutTally) -> None:
@@ -50,17 +51,16 @@ class Tally:
         self.ranks.update(dict(other.ranks))
         self.devices += other.devices
         self.places += other.places
-        self.add_figures(other.step, other.kept_bad, other.due_ms)
+        self.add_figures(other.step, other.kept_bad)
 
-    def add_figures(self, step: int, kept_bad: int, due_ms: int) -> None:
+    def add_figures(self, step: int, kept_bad: int) -> None:
         self.step, self.kept_bad = max(self.step, step), self.kept_bad + kept_bad
-        self.due_ms = min(self.due_ms or due_ms, due_ms or self.due_ms)
 
     def fields(self) -> dict[str, Any]:
         """Returns the fields that RolloutTally shares with RolloutsSurveyResponse."""
         return {
             name: getattr(self, name)
-            for name in ("counts", "unmarked", "step", "kept_bad", "due_ms", "places", "devices")
+            for name in ("counts", "unmarked", "step", "kept_bad", "places", "devices")
         }
 
 
@@ -88,9 +88,8 @@ class Survey:
                 return fleet.prospect(document)
             if search.HasField("rank_max"):
                 return fleet.candidate(document, search.rank_max)
-            vacancy = fleet.vacancy(document) if Vacancy.VACANT in self._wanted else None
-            if vacancy and vacancy in self._wanted:
-                return Judgment(vacancy)
+            if Vacancy.VACANT in self._wanted and fleet.is_vacant(document):
+                return Judgment(Vacancy.VACANT)
             return fleet.judgment(document)
         except HoldfastError:
             raise
@@ -98,7 +97,7 @@ class Survey:
             return None
 
     def count(self, document: Document, judgment: Judgment | None) -> None:
-        tally, mark = self.tally, marks.find(document, self.fleet.change.id)
+        tally, mark = self.tally, self.fleet.mark_in(document)
         tally.places += mark is not None and mark.HasField("given_ms")
         if judgment is None:
             return
@@ -113,7 +112,7 @@ class Survey:
         if mark is None:
             tally.unmarked[outcome] += 1
         else:
-            tally.add_figures(mark.step, judgment.is_bad, judgment.due_ms)
+            tally.add_figures(mark.step, judgment.is_bad)
         if self._search.is_forecast and outcome is Outcome.WAITING:
             tally.ranks[rank_of(document, self.fleet.began_ms, judgment.is_partial)] += 1
 
@@ -121,8 +120,9 @@ class Survey:
 class ShardSurvey:
     """The `Examiner` for a search with `rollout`. It follows changes of the query."""
 
-    def __init__(self, query: DeviceSearch) -> None:
-        self._query = query
+    def __init__(self, query: DeviceSearch, groups: Groups, rules: DeviceRules) -> None:
+        """`groups` and `rules` are those of the shard."""
+        self._query, self._groups, self._rules = query, groups, rules
 
     def listed_in(self, tally: bytes) -> int:
         return len(RolloutTally.FromString(tally).devices)
@@ -135,7 +135,14 @@ class ShardSurvey:
         except DecodeError:
             raise invalid("scan.device_search", "is for nodes: call Rollouts.Survey") from None
         plans.complete(search.plan)
-        fleet = Fleet(Change(search.plan, "", search.job_id), search.state, search.created_ms, Told(search))
+        change, told = Change(search.plan, "", search.job_id), Told(search, self._rules)
+        fleet = Fleet(change, search.state, search.created_ms, told, has_stood=search.has_stood)
+        groups = (
+            _with_rule(self._groups, GroupRule.of(search.rule)) if search.HasField("rule") else self._groups
+        )
+        is_behind = search.plan.standing and (
+            groups.revision < search.groups_revision or not groups.is_adopted
+        )
         survey, home = (
             Survey(fleet, self._query, search),
             Home(*(getattr(search.home, it) for it in Home._fields)),
@@ -145,31 +152,39 @@ class ShardSurvey:
             if work >= 2 * WORK_MAX or len(left) + len(survey.tally.devices) >= max(1, limit):
                 break
             examined += 1
-            if (document := document_in(key[key_offset:], value, revision, now_ms, home)) is None:
+            if (document := document_in(key[key_offset:], value, revision, now_ms, home, groups)) is None:
                 continue
             work += (size := KEY_WORK + document.record.ByteSize())
             if survey.concerns(document):
                 work += JUDGMENT_WEIGHT * (size + len(search.plan.desired))
-                if not _has_counted(survey, document, has_rivals=search.has_rivals):
+                if search.has_rivals or is_behind or not _has_counted(survey, document):
                     left.append(examined - 1)
         return PageResult(
             left, RolloutTally(**survey.tally.fields(), ranks=survey.tally.ranks), examined, work
         )
 
 
-def document_in(key: bytes, value: bytes, revision: int, now_ms: int, home: Home) -> Document | None:
+def _with_rule(groups: Groups, rule: GroupRule) -> Groups:
+    others = (each for each in groups.rules if each.name != rule.name)
+    return Groups((*others, rule), groups.revision, groups.is_adopted)
+
+
+def document_in(
+    key: bytes, value: bytes, revision: int, now_ms: int, home: Home, groups: Groups = NO_GROUPS
+) -> Document | None:
     """Returns None if a key is missing, or holds another kind of value."""
+    if not value.startswith((PLAIN, DEFLATED)):
+        return None
     try:
-        is_document = value.startswith((PLAIN, DEFLATED))
-        return Document(key.decode(), value, revision, now_ms, home) if is_document else None
+        document = Document(key.decode(), value, revision, now_ms, home)
     except (RefusedError, LookupError, *DAMAGE):
         return None
+    document.groups = groups
+    return document
 
 
-def _has_counted(survey: Survey, document: Document, *, has_rivals: bool) -> bool:
+def _has_counted(survey: Survey, document: Document) -> bool:
     """Counts a device, or returns False if the caller must see its document."""
-    if has_rivals:
-        return False
     try:
         judgment = survey.judgment(document)
     except (Lacking, HoldfastError):

@@ -23,23 +23,23 @@ class Judgment(NamedTuple):
     Attributes:
         is_bad: Whether a KEPT device counts as bad rather than unknown.
         is_partial: Whether a WAITING device would take only some of a group's defaults.
-        due_ms: The earliest time at which it may change without a write, or 0 if it cannot.
     """
 
     outcome: Outcome | Vacancy
     detail: str = ""
     is_bad: bool = False
-    due_ms: int = 0
     is_partial: bool = False
 
 
+OVERRIDDEN: Final = Judgment(
+    Outcome.OVERRIDDEN, "its own values, another group or a later change decide the fields"
+)
 _UNFETCHED: Final = Judgment(Outcome.PENDING, "it has not received the change")
-_NEVER_MS: Final = 1 << 62
 _LOST_BY: Final[dict[int, str]] = {
     Holder.HAND: "set by hand",
     Holder.DEVICE: "set by the device",
     Holder.LATER_ROLLOUT: "set by a later rollout",
-    Holder.OWN: "decided by its own values",
+    Holder.OWN: "decided by its own values or its groups",
 }
 
 
@@ -58,7 +58,7 @@ class Judge:
         are valid, or is 0 if there is none.
         """
         self._plan, self._values, self._document, self._mark, self._run = plan, values, document, mark, run
-        self._record, self._awaited_ms = document.record, list[int]()
+        self._record = document.record
         self._now_ms = document.now_ms - document.record.created_ms
         self._received_ms = max(marks.sent_ms(mark), mark.trial.received_ms)
 
@@ -71,43 +71,13 @@ class Judge:
         return self._has_come(self._received_ms + self._plan.deadline_ms)
 
     def _has_come(self, time_ms: int) -> bool:
-        """Every comparison with the present is made here, so that `Judgment.due_ms` misses none."""
-        if self._now_ms < time_ms:
-            self._awaited_ms.append(time_ms)
         return self._now_ms >= time_ms
 
-    def judgment(self, phase: str = "standing") -> Judgment:
-        """`phase` is the rollout's `Record.phase`."""
+    def judgment(self, *, is_running: bool) -> Judgment:
+        """A device proves nothing if it has lost a part of the change."""
         mark = self._mark
-        if mark.HasField("owed_ms") and phase not in ("undoing", "undone"):
-            judgment = self._of_leaver()
-        elif phase == "running" and mark.has_refused and not marks.paths_of(mark, Holder.DEVICE):
-            judgment = Judgment(Outcome.FAILED, "it has answered the change with a value of its own")
-        else:
-            judgment = self._judgment(needs_all=not mark.standing or (phase == "running" and has_lost(mark)))
-        if not self._awaited_ms:
-            return judgment
-        return judgment._replace(due_ms=self._record.created_ms + min(self._awaited_ms))
-
-    def owed_ms(self) -> int | None:
-        """Returns from when a leaving device's deadline counts, or None if silence would not make it bad."""
-        now_ms, outcome = self._now_ms, self.judgment().outcome
-        if outcome is Outcome.FAILED:
-            return now_ms - self._plan.deadline_ms
-        self._now_ms = _NEVER_MS
-        will_fail = outcome is Outcome.TRYING and self.judgment().outcome is Outcome.FAILED
-        self._now_ms = now_ms
-        return (self._mark.owed_ms if self._mark.HasField("owed_ms") else now_ms) if will_fail else None
-
-    def _of_leaver(self) -> Judgment:
-        since_ms = max(self._mark.owed_ms, marks.heard_again_ms(self._mark))
-        is_due = self._has_come(since_ms + self._plan.deadline_ms)
-        detail = "it left the group during its trial, and has not answered since"
-        return Judgment(Outcome.FAILED if is_due else Outcome.TRYING, detail)
-
-    def _judgment(self, *, needs_all: bool) -> Judgment:
-        """With `needs_all`, a device proves nothing if it has lost a part of the change."""
-        mark = self._mark
+        if is_running and mark.has_refused and not marks.paths_of(mark, Holder.DEVICE):
+            return Judgment(Outcome.FAILED, "it has answered the change with a value of its own")
         if not mark.withdrawn and (refused := marks.paths_of(mark, Holder.DEVICE)):
             return Judgment(Outcome.FAILED, f"it has set {patches.where(refused[0])} to a value of its own")
         held = layers.held_paths(self._document, mark)
@@ -117,16 +87,13 @@ class Judge:
         judgment = self._of_change(held)
         if judgment.outcome not in (Outcome.SUCCEEDED, Outcome.UNCHANGED):
             return judgment
-        if marks.awaited_paths(self._record, mark):
-            return _UNFETCHED
-        return _without_fields(mark) if not held or (needs_all and _lost_fields(mark)) else judgment
+        return _without_fields(mark) if not held or _lost_fields(mark) else judgment
 
-    def _of_change(self, held: list[Path]) -> Judgment:
+    def _of_change(self, sent: list[Path]) -> Judgment:
         mark = self._mark
-        if marks.is_new(mark) and marks.awaited_paths(self._record, mark):
+        if marks.awaited_paths(mark):
             return _UNFETCHED
-        confirmations, unsent = self._confirmations, marks.unsent_paths(mark)
-        sent = [path for path in held if path not in unsent]
+        confirmations = self._confirmations
         objections = {path: confirmations.objection(path, self._values[path]) for path in sent}
         of_value = next((it for path, it in objections.items() if it and self._values[path] is not None), "")
         objection = of_value or next(filter(None, objections.values()), "")
@@ -256,11 +223,6 @@ def undo_soak_ms(plan: pb.RolloutPlan) -> int:
     return min(plan.soak_ms, plan.deadline_ms)
 
 
-def has_lost(mark: Mark) -> bool:
-    """Returns whether a device has lost a default that a group had given it, and still lacks one."""
-    return mark.HasField("unproven") and bool(mark.withdrawn or _lost_fields(mark))
-
-
 def _lost_fields(mark: Mark) -> list[Field]:
     return [each for each in marks.fields_of(mark) if each.holder in _LOST_BY]
 
@@ -268,8 +230,6 @@ def _lost_fields(mark: Mark) -> list[Field]:
 def _without_fields(mark: Mark) -> Judgment:
     """Returns the outcome for a device on which the rollout's fields were undone or overridden."""
     fields = _lost_fields(mark) or [it for it in marks.fields_of(mark) if it.holder == Holder.ROLLOUT]
-    if mark.withdrawn and mark.standing:  # a default that was only covered needs no undo
-        fields = [each for each in fields if each.holder != Holder.OWN]
     if not fields:
         return Judgment(Outcome.UNDONE)
     cause = _LOST_BY.get(fields[0].holder, _LOST_BY[Holder.LATER_ROLLOUT])

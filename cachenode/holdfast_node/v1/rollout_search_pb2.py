@@ -12,10 +12,11 @@ from google.protobuf.internal import builder as _builder
 _sym_db = _symbol_database.Default()
 
 
+from holdfast.v1 import group_rules_pb2 as holdfast_dot_v1_dot_group__rules__pb2
 from holdfast.v1 import rollouts_pb2 as holdfast_dot_v1_dot_rollouts__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%holdfast_node/v1/rollout_search.proto\x12\x10holdfast_node.v1\x1a\x1aholdfast/v1/rollouts.proto\"\xc6\x03\n\rRolloutSearch\x12&\n\x04plan\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.RolloutPlan\x12\x0e\n\x06job_id\x18\x02 \x01(\t\x12\r\n\x05state\x18\x03 \x01(\t\x12\x12\n\ncreated_ms\x18\x04 \x01(\x04\x12\x32\n\x04home\x18\x05 \x01(\x0b\x32$.holdfast_node.v1.RolloutSearch.Home\x12\x12\n\nhas_schema\x18\x06 \x01(\x08\x12\x10\n\x08outcomes\x18\x07 \x03(\t\x12\x15\n\x08rank_max\x18\x08 \x01(\rH\x00\x88\x01\x01\x12\x13\n\x0bis_forecast\x18\t \x01(\x08\x12\x12\n\nhas_rivals\x18\n \x01(\x08\x12\x1b\n\x13has_no_older_rivals\x18\r \x01(\x08\x12\x10\n\x03run\x18\x0b \x01(\x06H\x01\x88\x01\x01\x12\r\n\x05\x65nded\x18\x0c \x03(\x06\x1am\n\x04Home\x12\x0e\n\x06number\x18\x01 \x01(\x07\x12\r\n\x05seals\x18\x02 \x01(\x08\x12\x0e\n\x06is_old\x18\x03 \x01(\x08\x12\x11\n\tis_mirror\x18\x04 \x01(\x08\x12\x11\n\tis_stored\x18\x05 \x01(\x08\x12\x10\n\x08is_plain\x18\x06 \x01(\x08\x42\x0b\n\t_rank_maxB\x06\n\x04_run\"\xbf\x03\n\x0cRolloutTally\x12:\n\x06\x63ounts\x18\x01 \x03(\x0b\x32*.holdfast_node.v1.RolloutTally.CountsEntry\x12>\n\x08unmarked\x18\x02 \x03(\x0b\x32,.holdfast_node.v1.RolloutTally.UnmarkedEntry\x12\x0c\n\x04step\x18\x03 \x01(\x04\x12\x10\n\x08kept_bad\x18\x04 \x01(\x04\x12\x0e\n\x06\x64ue_ms\x18\x05 \x01(\x04\x12\x0e\n\x06places\x18\x08 \x01(\x04\x12\x38\n\x05ranks\x18\x06 \x03(\x0b\x32).holdfast_node.v1.RolloutTally.RanksEntry\x12+\n\x07\x64\x65vices\x18\x07 \x03(\x0b\x32\x1a.holdfast.v1.RolloutDevice\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a/\n\rUnmarkedEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a,\n\nRanksEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%holdfast_node/v1/rollout_search.proto\x12\x10holdfast_node.v1\x1a\x1dholdfast/v1/group_rules.proto\x1a\x1aholdfast/v1/rollouts.proto\"\x81\x04\n\rRolloutSearch\x12&\n\x04plan\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.RolloutPlan\x12\x0e\n\x06job_id\x18\x02 \x01(\t\x12\r\n\x05state\x18\x03 \x01(\t\x12\x12\n\ncreated_ms\x18\x04 \x01(\x04\x12\x32\n\x04home\x18\x05 \x01(\x0b\x32$.holdfast_node.v1.RolloutSearch.Home\x12\x12\n\nhas_schema\x18\x06 \x01(\x08\x12\x10\n\x08outcomes\x18\x07 \x03(\t\x12\x15\n\x08rank_max\x18\x08 \x01(\rH\x00\x88\x01\x01\x12\x13\n\x0bis_forecast\x18\t \x01(\x08\x12\x12\n\nhas_rivals\x18\n \x01(\x08\x12$\n\x04rule\x18\x0e \x01(\x0b\x32\x16.holdfast.v1.GroupRule\x12\x17\n\x0fgroups_revision\x18\x0f \x01(\x04\x12\x11\n\thas_stood\x18\x10 \x01(\x08\x12\x10\n\x03run\x18\x0b \x01(\x06H\x01\x88\x01\x01\x12\r\n\x05\x65nded\x18\x0c \x03(\x06\x1am\n\x04Home\x12\x0e\n\x06number\x18\x01 \x01(\x07\x12\r\n\x05seals\x18\x02 \x01(\x08\x12\x0e\n\x06is_old\x18\x03 \x01(\x08\x12\x11\n\tis_mirror\x18\x04 \x01(\x08\x12\x11\n\tis_stored\x18\x05 \x01(\x08\x12\x10\n\x08is_plain\x18\x06 \x01(\x08\x42\x0b\n\t_rank_maxB\x06\n\x04_runJ\x04\x08\r\x10\x0e\"\xb5\x03\n\x0cRolloutTally\x12:\n\x06\x63ounts\x18\x01 \x03(\x0b\x32*.holdfast_node.v1.RolloutTally.CountsEntry\x12>\n\x08unmarked\x18\x02 \x03(\x0b\x32,.holdfast_node.v1.RolloutTally.UnmarkedEntry\x12\x0c\n\x04step\x18\x03 \x01(\x04\x12\x10\n\x08kept_bad\x18\x04 \x01(\x04\x12\x0e\n\x06places\x18\x08 \x01(\x04\x12\x38\n\x05ranks\x18\x06 \x03(\x0b\x32).holdfast_node.v1.RolloutTally.RanksEntry\x12+\n\x07\x64\x65vices\x18\x07 \x03(\x0b\x32\x1a.holdfast.v1.RolloutDevice\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a/\n\rUnmarkedEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a,\n\nRanksEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01J\x04\x08\x05\x10\x06\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -28,16 +29,16 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ROLLOUTTALLY_UNMARKEDENTRY']._serialized_options = b'8\001'
   _globals['_ROLLOUTTALLY_RANKSENTRY']._loaded_options = None
   _globals['_ROLLOUTTALLY_RANKSENTRY']._serialized_options = b'8\001'
-  _globals['_ROLLOUTSEARCH']._serialized_start=88
-  _globals['_ROLLOUTSEARCH']._serialized_end=542
-  _globals['_ROLLOUTSEARCH_HOME']._serialized_start=412
-  _globals['_ROLLOUTSEARCH_HOME']._serialized_end=521
-  _globals['_ROLLOUTTALLY']._serialized_start=545
-  _globals['_ROLLOUTTALLY']._serialized_end=992
-  _globals['_ROLLOUTTALLY_COUNTSENTRY']._serialized_start=852
-  _globals['_ROLLOUTTALLY_COUNTSENTRY']._serialized_end=897
-  _globals['_ROLLOUTTALLY_UNMARKEDENTRY']._serialized_start=899
-  _globals['_ROLLOUTTALLY_UNMARKEDENTRY']._serialized_end=946
-  _globals['_ROLLOUTTALLY_RANKSENTRY']._serialized_start=948
-  _globals['_ROLLOUTTALLY_RANKSENTRY']._serialized_end=992
+  _globals['_ROLLOUTSEARCH']._serialized_start=119
+  _globals['_ROLLOUTSEARCH']._serialized_end=632
+  _globals['_ROLLOUTSEARCH_HOME']._serialized_start=496
+  _globals['_ROLLOUTSEARCH_HOME']._serialized_end=605
+  _globals['_ROLLOUTTALLY']._serialized_start=635
+  _globals['_ROLLOUTTALLY']._serialized_end=1072
+  _globals['_ROLLOUTTALLY_COUNTSENTRY']._serialized_start=926
+  _globals['_ROLLOUTTALLY_COUNTSENTRY']._serialized_end=971
+  _globals['_ROLLOUTTALLY_UNMARKEDENTRY']._serialized_start=973
+  _globals['_ROLLOUTTALLY_UNMARKEDENTRY']._serialized_end=1020
+  _globals['_ROLLOUTTALLY_RANKSENTRY']._serialized_start=1022
+  _globals['_ROLLOUTTALLY_RANKSENTRY']._serialized_end=1066
 # @@protoc_insertion_point(module_scope)

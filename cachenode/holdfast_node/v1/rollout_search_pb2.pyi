@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from holdfast.v1 import group_rules_pb2 as _group_rules_pb2
 from holdfast.v1 import rollouts_pb2 as _rollouts_pb2
 import builtins as _builtins
 import sys
@@ -69,12 +70,14 @@ class RolloutSearch(_message.Message):
     RANK_MAX_FIELD_NUMBER: _builtins.int
     IS_FORECAST_FIELD_NUMBER: _builtins.int
     HAS_RIVALS_FIELD_NUMBER: _builtins.int
-    HAS_NO_OLDER_RIVALS_FIELD_NUMBER: _builtins.int
+    RULE_FIELD_NUMBER: _builtins.int
+    GROUPS_REVISION_FIELD_NUMBER: _builtins.int
+    HAS_STOOD_FIELD_NUMBER: _builtins.int
     RUN_FIELD_NUMBER: _builtins.int
     ENDED_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
     state: _builtins.str
-    """Record.phase in records.py."""
+    """As in holdfast.v1.Rollout."""
     created_ms: _builtins.int
     has_schema: _builtins.bool
     """The namespace has a schema, so only the caller can tell whether a write is allowed."""
@@ -83,8 +86,10 @@ class RolloutSearch(_message.Message):
     """The rollout has not started. Its selected devices are counted by what it would do to them."""
     has_rivals: _builtins.bool
     """With `is_forecast`: the caller must compare each device with other rollouts."""
-    has_no_older_rivals: _builtins.bool
-    """It is standing, and no older group can give one of its fields to one of its devices."""
+    groups_revision: _builtins.int
+    """Level 9. A shard whose groups are older than this leaves all devices to the caller."""
+    has_stood: _builtins.bool
+    """Level 9. The change of the group has counted for all members, or is about to."""
     run: _builtins.int
     """What the caller has found out so far: the run of the MQTT bridge, and the marks of rollouts that have ended."""
     @_builtins.property
@@ -96,6 +101,10 @@ class RolloutSearch(_message.Message):
     @_builtins.property
     def outcomes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """As in holdfast.v1.RolloutsSurveyRequest."""
+
+    @_builtins.property
+    def rule(self) -> _group_rules_pb2.GroupRule:
+        """Level 9. With `is_forecast`: the group as it would be with the change."""
 
     @_builtins.property
     def ended(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
@@ -112,13 +121,15 @@ class RolloutSearch(_message.Message):
         rank_max: _builtins.int | None = ...,
         is_forecast: _builtins.bool = ...,
         has_rivals: _builtins.bool = ...,
-        has_no_older_rivals: _builtins.bool = ...,
+        rule: _group_rules_pb2.GroupRule | None = ...,
+        groups_revision: _builtins.int = ...,
+        has_stood: _builtins.bool = ...,
         run: _builtins.int | None = ...,
         ended: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "_run", b"_run", "home", b"home", "plan", b"plan", "rank_max", b"rank_max", "run", b"run"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "_run", b"_run", "home", b"home", "plan", b"plan", "rank_max", b"rank_max", "rule", b"rule", "run", b"run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "_run", b"_run", "created_ms", b"created_ms", "ended", b"ended", "has_no_older_rivals", b"has_no_older_rivals", "has_rivals", b"has_rivals", "has_schema", b"has_schema", "home", b"home", "is_forecast", b"is_forecast", "job_id", b"job_id", "outcomes", b"outcomes", "plan", b"plan", "rank_max", b"rank_max", "run", b"run", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "_run", b"_run", "created_ms", b"created_ms", "ended", b"ended", "groups_revision", b"groups_revision", "has_rivals", b"has_rivals", "has_schema", b"has_schema", "has_stood", b"has_stood", "home", b"home", "is_forecast", b"is_forecast", "job_id", b"job_id", "outcomes", b"outcomes", "plan", b"plan", "rank_max", b"rank_max", "rule", b"rule", "run", b"run", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__rank_max: _TypeAlias = _typing.Literal["rank_max"]  # noqa: Y015
     _WhichOneofArgType__rank_max: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max"]  # noqa: Y015
@@ -201,13 +212,11 @@ class RolloutTally(_message.Message):
     UNMARKED_FIELD_NUMBER: _builtins.int
     STEP_FIELD_NUMBER: _builtins.int
     KEPT_BAD_FIELD_NUMBER: _builtins.int
-    DUE_MS_FIELD_NUMBER: _builtins.int
     PLACES_FIELD_NUMBER: _builtins.int
     RANKS_FIELD_NUMBER: _builtins.int
     DEVICES_FIELD_NUMBER: _builtins.int
     step: _builtins.int
     kept_bad: _builtins.int
-    due_ms: _builtins.int
     places: _builtins.int
     @_builtins.property
     def counts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]: ...
@@ -228,14 +237,13 @@ class RolloutTally(_message.Message):
         unmarked: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         step: _builtins.int = ...,
         kept_bad: _builtins.int = ...,
-        due_ms: _builtins.int = ...,
         places: _builtins.int = ...,
         ranks: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
         devices: _abc.Iterable[_rollouts_pb2.RolloutDevice] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "devices", b"devices", "due_ms", b"due_ms", "kept_bad", b"kept_bad", "places", b"places", "ranks", b"ranks", "step", b"step", "unmarked", b"unmarked"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "devices", b"devices", "kept_bad", b"kept_bad", "places", b"places", "ranks", b"ranks", "step", b"step", "unmarked", b"unmarked"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -5860,9 +5860,11 @@ type DeviceStep struct {
 	// As in RolloutsStepRequest.
 	Id string `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"`
 	// As in RolloutsStepRequest.
-	Step          uint64 `protobuf:"varint,5,opt,name=step,proto3" json:"step,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Step uint64 `protobuf:"varint,5,opt,name=step,proto3" json:"step,omitempty"`
+	// Level 9. The writer returns LAGGING while the groups of its shard are older than this.
+	GroupsRevision uint64 `protobuf:"varint,6,opt,name=groups_revision,json=groupsRevision,proto3" json:"groups_revision,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *DeviceStep) Reset() {
@@ -5926,6 +5928,13 @@ func (x *DeviceStep) GetId() string {
 func (x *DeviceStep) GetStep() uint64 {
 	if x != nil {
 		return x.Step
+	}
+	return 0
+}
+
+func (x *DeviceStep) GetGroupsRevision() uint64 {
+	if x != nil {
+		return x.GroupsRevision
 	}
 	return 0
 }
@@ -8921,14 +8930,15 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\f_prefix_text\"<\n" +
 	"\fDeviceAnswer\x12\x14\n" +
 	"\x05check\x18\x01 \x01(\aR\x05check\x12\x16\n" +
-	"\x06result\x18\x02 \x01(\fR\x06result\"z\n" +
+	"\x06result\x18\x02 \x01(\fR\x06result\"\xa3\x01\n" +
 	"\n" +
 	"DeviceStep\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x04 \x01(\tR\x02id\x12\x12\n" +
-	"\x04step\x18\x05 \x01(\x04R\x04step\"X\n" +
+	"\x04step\x18\x05 \x01(\x04R\x04step\x12'\n" +
+	"\x0fgroups_revision\x18\x06 \x01(\x04R\x0egroupsRevision\"X\n" +
 	"\x10DeviceStepResult\x12\x14\n" +
 	"\x05given\x18\x01 \x01(\bR\x05given\x12\x18\n" +
 	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x12\x14\n" +

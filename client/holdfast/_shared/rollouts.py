@@ -66,19 +66,19 @@ class Outcome(StrEnum):
     REVERTING = "reverting"
     UNDONE = "undone"
     KEPT = "kept"
-    LEFT = "left"
 
 
 class Vacancy(StrEnum):
-    """The outcomes that only workers ask for: a device holds a place in a stage, but not the change."""
+    """The outcome that only workers ask for: a device holds a place in a stage, but not the change."""
 
     VACANT = "vacant"
-    SPENT = "spent"
 
 
 GOOD, BAD, UNKNOWN = "good", "bad", "unknown"
 VERDICTS: Final = (GOOD, BAD, UNKNOWN, Outcome.WAITING.value, Outcome.OVERRIDDEN.value)
 """All verdicts that users see. The last two are for devices that are not judged."""
+OUTCOMES_ASKED: Final = frozenset((*VERDICTS, *Outcome, *Vacancy, "left", "spent"))
+"""What a survey may ask for. No device has the last two, but the workers of 0.7.0 ask for them."""
 _ALWAYS: Final[dict[str, str]] = {"waiting": "waiting", "overridden": "overridden", "refused": BAD}
 _OF_CHANGE: Final = _ALWAYS | {"succeeded": GOOD, "unchanged": GOOD, "failed": BAD, "undone": "waiting"}
 _OF_UNDO: Final = _ALWAYS | {"undone": GOOD}

@@ -2931,6 +2931,7 @@ class DeviceStep(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     ID_FIELD_NUMBER: _builtins.int
     STEP_FIELD_NUMBER: _builtins.int
+    GROUPS_REVISION_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """Absent, or the namespace of the frame."""
     device: _builtins.str
@@ -2941,6 +2942,8 @@ class DeviceStep(_message.Message):
     """As in RolloutsStepRequest."""
     step: _builtins.int
     """As in RolloutsStepRequest."""
+    groups_revision: _builtins.int
+    """Level 9. The writer returns LAGGING while the groups of its shard are older than this."""
     def __init__(
         self,
         *,
@@ -2949,10 +2952,11 @@ class DeviceStep(_message.Message):
         name: _builtins.str = ...,
         id: _builtins.str = ...,
         step: _builtins.int = ...,
+        groups_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "id", b"id", "name", b"name", "namespace", b"namespace", "step", b"step"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "groups_revision", b"groups_revision", "id", b"id", "name", b"name", "namespace", b"namespace", "step", b"step"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -262,21 +262,19 @@ class RolloutDevice(_message.Message):
     device: _builtins.str
     outcome: _builtins.str
     """The device's state in more detail than `verdict`:
-    waiting     it has not been written
+    waiting     it has not been written. After the stages of a group's change: it has not been rewritten
     pending     it has not received the change, or may only be asleep
     trying      it has fetched the change, and its deadline or soak time is running
     succeeded   it is good with the new values
     failed      it is bad with the new values
     unchanged   it already reported the values before the rollout
-    overridden  it has values of its own, or those of another rollout, and its trial has not failed
+    overridden  it has values of its own, of another group or of another rollout, and its trial has not failed
     refused     the schema, a limit or a running rollout does not allow the write
     reverting   the change is taken back, and its deadline or soak time is running
     undone      it reports its earlier values again, or has never fetched the change
     kept        it may still run a value that was deleted, or that was taken back more than the deadline ago
-    left        it no longer matches a standing rollout, which is about to take its values back
-    Two more are only for workers that ask for them. Such a device holds a place in a stage, but not the change:
-    vacant      it has lost the change before it fetched it, or has returned to the group
-    spent       it has lost a group's defaults after it had confirmed them, and has shown no sign of harm
+    One more is only for workers that ask for it:
+    vacant      it holds a place in a stage, but has lost the change before it fetched it
     """
     detail: _builtins.str
     """Human-readable: why the device is not good."""

@@ -6,6 +6,8 @@ from collections.abc import Callable
 from typing import Final
 
 from google.protobuf.message import DecodeError
+from holdfast._shared.device_rules import DeviceRules
+from holdfast._shared.documents.groups import Groups
 from holdfast._shared.documents.search import KEY_WORK, Examiner, Search
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.units import HASH_BYTES
@@ -21,7 +23,7 @@ from holdfast_node.shard.shard import Shard
 QUERY_BYTES_MAX: Final = 512 << 10
 _NOT_PERMITTED: Final = "the index serves only callers who may read the whole namespace"
 
-RolloutExaminer = Callable[[DeviceSearch], Examiner]
+RolloutExaminer = Callable[[DeviceSearch, Groups, DeviceRules], Examiner]
 """Makes the examiner for a search with `rollout`. Raises INVALID if that is malformed."""
 
 
@@ -71,7 +73,9 @@ class Searcher:
         candidates = index.candidates(terms, op.range) if index and terms is not None else None
         page = self.shard.state.read(op, hide_at, now_ms, candidates).page
         assert page is not None, "a scan has one"
-        examiner = self._rollout_examiner(query) if query.rollout else search
+        examiner: Examiner = search
+        if query.rollout:
+            examiner = self._rollout_examiner(query, self.shard.groups, self.shard.state.policy.device_rules)
         items = page.items
         result = examiner.run(items, now_ms, query.limit, HASH_BYTES if units and units.hashed else 0)
         if not query.rollout and not (search.selection.is_open and query.limit):

@@ -172,6 +172,12 @@ class Section:
             for path, index in patches.fields(self._tree).items()
         }
 
+    def changed_ms(self, path: Path) -> int:
+        """Returns the stored time at which a field was last set or deleted, or 0 if that is not known."""
+        stamps = (patches.fields(self._tree) | self._deleted).items()
+        meant = (index for at, index in stamps if at[: len(path)] == path[: len(at)])
+        return max((self._times_ms[index] for index in meant), default=0)
+
     def encoded_fields(self) -> bytes:
         """Encodes the stamps as DeviceSection.fields. Joining bytes is five times as fast as protobuf."""
         parts: list[bytes] = []
