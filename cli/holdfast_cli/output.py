@@ -172,6 +172,12 @@ def _json_value(field: Any, value: Any) -> Any:
     return value if field.enum_type is None else enum_word(field, value)
 
 
+def some_text(names: Sequence[str], count: int = 10) -> str:
+    """Lists the first names, and says how many others there are."""
+    listed = one_line(", ".join(names[:count]))
+    return listed + f" and {len(names) - count} more" * (len(names) > count)
+
+
 def time_text(ms: int) -> str:
     """Formats a Unix time in ms as an ISO 8601 UTC timestamp, or returns an empty string for 0."""
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(ms / 1000)) if ms else ""

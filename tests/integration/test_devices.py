@@ -19,6 +19,7 @@ import holdfast
 import pytest
 from holdfast._shared.documents.document import Document
 from holdfast.errors import Reason, error
+from holdfast.groups import Group
 from holdfast.testing import FakeBlockingClient
 from holdfast.v1 import cache_pb2
 from holdfast.v1 import devices_pb2 as pb
@@ -365,3 +366,47 @@ def test_a_fleet_is_imported_exported_and_imported_again(cluster, devices, tmp_p
 
     assert (devices.get("moved:7").version, devices.get("moved:7").heard_ms) == (107, None)
     assert devices.sync("moved:7").patch == {"level": 7}
+
+
+def test_an_export_brings_its_groups_and_an_import_changes_none_that_exists(cluster, tmp_path):
+    """Of two groups with one priority, the older still wins, although its name sorts last."""
+    older = Group("old", {"tz": "UTC"}, prefix="a")
+    younger = Group("new", {"tz": "CET"}, labels={"site": "oslo"})
+    secret = Group("secret", {"pin": 1234}, prefix="b")
+    for name in ("exported", "imported"):
+        command(cluster, f"namespace create {name} --noevict")
+    with (
+        holdfast.connect_blocking(cluster.endpoints, namespace="exported", timeout_s=30) as source,
+        holdfast.connect_blocking(cluster.endpoints, namespace="imported", timeout_s=30) as target,
+    ):
+        source.groups.apply([older, secret])
+        source.groups.apply([younger])
+        source.devices.update("ab1", desired={"level": 1}, labels={"site": "oslo"})
+        source.devices.update("b1", desired={"level": 1})
+        command(cluster, f"device export {tmp_path}/some.jsonl --prefix a -n exported")
+        command(cluster, f"device export {tmp_path}/all.json -n exported")
+        assert "secret" not in (tmp_path / "some.jsonl").read_text()
+
+        assert command(cluster, f"device import {tmp_path}/some.jsonl -n imported --dry-run")[
+            "created_groups"
+        ]
+        assert not target.groups.list()
+        assert command(cluster, f"device import {tmp_path}/some.jsonl -n imported")["created"] == 1
+        assert target.groups.list() == [younger, older]
+        assert target.devices.get("ab1").source("tz") == ("group", "old")
+
+        target.groups.apply([changed := Group("old", {"tz": "EET"}, prefix="a")], canary="100%")
+        target.devices.update("b2", desired={"level": 2})
+        differs, has_members = command(cluster, f"device import {tmp_path}/all.json -n imported")[
+            "group_warnings"
+        ]
+        assert ("in place of old" in differs, "secret are created only with --groups" in has_members) == (
+            True,
+            True,
+        )
+        assert target.groups.list() == [younger, changed]
+        assert target.devices.sync("ab1").patch == {"level": 1, "tz": "EET"}
+        assert target.devices.sync("b1").patch == {"level": 1, "pin": 1234}
+
+        command(cluster, f"device import {tmp_path}/all.json -n imported --groups")
+        assert target.devices.sync("b2").patch == {"level": 2, "pin": 1234}

@@ -19,21 +19,20 @@ from pathlib import Path
 from typing import IO, Any, Final
 
 import click
-from holdfast._admin.devices import device_of
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.document import SECTIONS
+from holdfast._shared.documents.exporting import INHERITANCE
 from holdfast._shared.documents.patches import Json
 from holdfast._shared.documents.selection import selection_of
 from holdfast.client import Client
-from holdfast.devices import Device, Section
-from holdfast.v1.devices_pb2 import DeviceDocument
 
 from holdfast_cli.bulk.pipeline import patient
 from holdfast_cli.bulk.shard_reading import ShardReader
 from holdfast_cli.commands import CommandError, Options, note, print_staleness
 from holdfast_cli.data.client import call_cluster
+from holdfast_cli.devices.carried_groups import ExportedGroups
 from holdfast_cli.files.devices.cells import cell_of
-from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, OWN_FEATURE, PARTIAL, shown
+from holdfast_cli.files.devices.entries import AZURE_NAMES, GROUPS, MORE, OWN_FEATURE, PARTIAL, shown
 from holdfast_cli.files.load_progress import LoadProgress
 from holdfast_cli.output import count_text, escaped_json, print_json, print_notes
 from holdfast_cli.safe_files import replacing
@@ -58,39 +57,34 @@ def export(
     options: Options, namespace: str, file: Path | None, form: str | None, selection: dict[str, Any]
 ) -> None:
     """Writes the selected devices to a file or to stdout, and raises CommandError on failure."""
-    ending = Path(file.name.lower().removesuffix(".gz")).suffix if file else ""
-    if ending in _NOT_WRITTEN:
-        raise click.UsageError(
-            f"no format ends with {ending}: use .json, .jsonl or .csv, optionally followed by .gz"
-        )
+    ending = _ending_of(file)
     form = form or ("csv" if ending == ".csv" else "holdfast")
     count, ages_ms, has_rows, titles = 0, set(), False, set[str]()
-    as_export = form == "holdfast"  # the nodes write the lines
+    chosen, groups = selection_of(**selection), ExportedGroups(namespace)
 
     def render(page: Any) -> list[str]:
         nonlocal count, has_rows
-        if as_export:
-            lines: list[str] = page.exported[:]
-        else:
-            documents = page.documents[:]
-            has_rows |= any(each.HasField("row_version") for each in documents)
+        lines: list[str] = page.exported[:]  # the nodes write our own format
+        groups.add(lines)
+        if form != "holdfast":
+            devices = [*map(patches.loads, lines)]
+            has_rows |= any("row_version" in each for each in devices)
             line_of = partial(_table_line, titles) if form == "csv" else _LINE_OF[form]
-            lines = [*map(line_of, documents)]
+            lines = [*map(line_of, devices)]
         ages_ms.update([page.age_ms] * bool(lines))
         progress.show(count := count + len(lines))
         return lines if form == "csv" else [*map(escaped_json, lines)]
 
     async def write(client: Client) -> None:
-        with_fields = form not in ("csv", "ditto")
-        reader = ShardReader(
-            client, selection_of(**selection), render, with_fields=with_fields, as_export=as_export
-        )
+        reader = ShardReader(client, chosen, render, with_fields=False, as_export=True)
+        if form == "holdfast":
+            await groups.read(client, is_selection=chosen.ByteSize() > 0)
         with patient(client, options):
             async with aclosing(reader.lines()) as pages:
                 if form == "csv":
                     await _write_table(pages, titles, output)
                 else:
-                    await (_write_lines if ending in (".jsonl", ".ndjson") else _write_array)(pages, output)
+                    await _write_json(pages, groups, output, as_lines=ending in (".jsonl", ".ndjson"))
 
     progress = LoadProgress(None, lambda: count, "exporting", "devices")
     try:
@@ -104,9 +98,19 @@ def export(
     print_staleness(ages_ms)
     if has_rows:
         note(f"the format {form} has no row versions: to keep them, use --format holdfast")
+    groups.warn(count)
     if options.is_json and file is not None:
         print_json({"devices": count})
     print_notes(options, f"exported {count_text(count, 'device')}")
+
+
+def _ending_of(file: Path | None) -> str:
+    ending = Path(file.name.lower().removesuffix(".gz")).suffix if file else ""
+    if ending in _NOT_WRITTEN:
+        raise click.UsageError(
+            f"no format ends with {ending}: use .json, .jsonl or .csv, optionally followed by .gz"
+        )
+    return ending
 
 
 @contextmanager
@@ -127,85 +131,89 @@ def _opened(file: Path | None) -> Iterator[IO[str]]:
 # ---- JSON ----
 
 
-async def _write_array(pages: AsyncIterator[list[str]], output: IO[str]) -> None:
-    before = "[\n"
-    async for lines in pages:
-        output.write(before + ",\n".join(lines))
-        before = ",\n"
-    output.write("[]\n" if before == "[\n" else "\n]\n")
-
-
-async def _write_lines(pages: AsyncIterator[list[str]], output: IO[str]) -> None:
+async def _write_json(
+    pages: AsyncIterator[list[str]], groups: ExportedGroups, output: IO[str], *, as_lines: bool
+) -> None:
+    """Writes an array or lines. The last device carries the groups, so that every element is a device."""
     last: list[str] = []
+    ending = f', "{MORE}": true}}\n' if as_lines else "},\n"
     async for lines in pages:
+        output.write("" if last or as_lines else "[\n")
         *others, newest = last + lines
-        output.write("".join([f'{line[:-1]}, "{MORE}": true}}\n' for line in others]))
+        output.write("".join([line[:-1] + ending for line in others]))
         last = [newest]
-    output.write(last[0] + "\n" if last else "[]\n")  # an empty file would look like a failed export
+    if not last:
+        output.write("[]\n")  # an empty file would look like a failed export
+        return
+    output.write(last[0][:-1])
+    if exported := groups.exported():
+        output.write(f', "{GROUPS}": {escaped_json(json.dumps(exported, ensure_ascii=False))}')
+    output.write("}\n" if as_lines else "}\n]\n")
 
 
-def _metadata(section: Section, stamp_of: Callable[[int], Json]) -> Json:
+def _metadata(device: Json, section: str, stamp_of: Callable[[int], Json]) -> Json:
     metadata: Json = {}
-    for path in patches.fields(section):
-        stamp = section.stamps[patches.pointer(path)]
-        patches.put(metadata, path, stamp_of(stamp.time_ms))
+    for path in patches.fields(device[section]):
+        patches.put(metadata, path, stamp_of(device["times"][section][patches.pointer(path)]))
     return metadata
 
 
-def _shadow(device: Device) -> Json:
-    state = {name: section for name in ("desired", "reported") if (section := getattr(device, name))}
-    metadata = {name: _metadata(each, lambda ms: {"timestamp": ms // 1000}) for name, each in state.items()}
+def _shadow(device: Json) -> Json:
+    state = {name: device[name] for name in ("desired", "reported") if device[name]}
+    metadata = {name: _metadata(device, name, lambda ms: {"timestamp": ms // 1000}) for name in state}
     return {
-        "thingName": device.name, "attributes": device.labels,
-        "state": state, "metadata": metadata, "version": device.version,
+        "thingName": device["device"], "attributes": device["labels"],
+        "state": state, "metadata": metadata, "version": device["version"],
     }  # fmt: skip
 
 
-def _twin(device: Device) -> Json:
+def _twin(device: Json) -> Json:
     def stamp(time_ms: int) -> Json:
         moment = datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds")
         return {"$lastUpdated": moment.replace("+00:00", "Z")}
 
     for name in SECTIONS:
-        if reserved := getattr(device, name).keys() & AZURE_NAMES:
-            raise CommandError(f"device {shown(device.name)}: Azure reserves the name {name}/{min(reserved)}")
-    properties = {}
-    for name in ("desired", "reported"):
-        section = getattr(device, name)
-        properties[name] = {**section, "$metadata": _metadata(section, stamp), "$version": device.version}
+        if reserved := device[name].keys() & AZURE_NAMES:
+            field = f"{name}/{min(reserved)}"
+            raise CommandError(f"device {shown(device['device'])}: Azure reserves the name {field}")
+    properties = {
+        name: {**device[name], "$metadata": _metadata(device, name, stamp), "$version": device["version"]}
+        for name in ("desired", "reported")
+    }
     return {
-        "deviceId": device.name,
-        "version": device.version,
-        "tags": device.labels,
+        "deviceId": device["device"],
+        "version": device["version"],
+        "tags": device["labels"],
         "properties": properties,
     }
 
 
-def _thing(device: Device) -> Json:
+def _thing(device: Json) -> Json:
     features: Json = {}
     for section, part in (("reported", "properties"), ("desired", "desiredProperties")):
-        for name, value in getattr(device, section).items():
+        for name, value in device[section].items():
             if type(value) is dict and name != OWN_FEATURE:
                 features.setdefault(name, {})[part] = value
             else:
                 patches.put(features, (OWN_FEATURE, part, name), value)
     return {
-        "thingId": device.name,
-        "attributes": device.labels,
+        "thingId": device["device"],
+        "attributes": device["labels"],
         "features": features,
-        "_revision": device.version,
+        "_revision": device["version"],
     }
 
 
-def _line_by(convert: Callable[[Device], Json]) -> Callable[[DeviceDocument], str]:
-    def line_of(message: DeviceDocument) -> str:
-        mark = {PARTIAL: True} if message.desired.partial else {}
-        return json.dumps(convert(device_of(message, 0)) | mark, ensure_ascii=False)
-
-    return line_of
+def _marks(device: Json) -> Json:
+    """Returns the fields that every format has, although other systems do not know them."""
+    return {name: device[name] for name in (PARTIAL, INHERITANCE) if name in device}
 
 
-_LINE_OF: Final[dict[str, Callable[[DeviceDocument], str]]] = {
+def _line_by(convert: Callable[[Json], Json]) -> Callable[[Json], str]:
+    return lambda device: json.dumps(convert(device) | _marks(device), ensure_ascii=False)
+
+
+_LINE_OF: Final[dict[str, Callable[[Json], str]]] = {
     "aws": _line_by(_shadow),
     "azure": _line_by(_twin),
     "ditto": _line_by(_thing),
@@ -215,14 +223,13 @@ _LINE_OF: Final[dict[str, Callable[[DeviceDocument], str]]] = {
 # ---- tables ----
 
 
-def _table_line(titles: set[str], message: DeviceDocument) -> str:
+def _table_line(titles: set[str], device: Json) -> str:
     """Returns the cells of a device as JSON, and adds their columns to `titles`."""
-    row = {"device": cell_of(message.device), "version": str(message.version)}
+    row = {"device": cell_of(device["device"]), "version": str(device["version"])}
     for name in SECTIONS:
-        for path, value in patches.fields(patches.loads(getattr(message, name).json or "{}")).items():
+        for path, value in patches.fields(device[name]).items():
             row[_title(name + patches.pointer(path))] = cell_of(value)
-    if message.desired.partial:
-        row[PARTIAL] = cell_of(True)
+    row |= {name: cell_of(value) for name, value in _marks(device).items()}
     titles.update(row)
     if len(titles) > COLUMNS_MAX:
         raise CommandError(f"the devices have more than {COLUMNS_MAX} fields: choose another format")

@@ -41,6 +41,7 @@ from holdfast_cli.commands import (
 from holdfast_cli.data.client import call_cluster, open_client
 from holdfast_cli.data.dry_runs import check_if_reachable, check_quota
 from holdfast_cli.devices import merging
+from holdfast_cli.devices.carried_groups import ImportedGroups
 from holdfast_cli.files.devices import effects
 from holdfast_cli.files.devices.entries import shown
 from holdfast_cli.files.devices.headers import TableOptions
@@ -78,10 +79,12 @@ class Import:
         merge: bool,
         overwrite: bool,
         dry_run: bool,
+        groups: bool | None = None,
     ) -> None:
         self._options, self._namespace, self._pipeline = options, namespace, pipeline
         self._skipped: int = pipeline.position or 0
         self._merge, self._overwrite, self._dry_run = merge, overwrite, dry_run
+        self._groups = ImportedGroups(is_wanted=groups, dry_run=dry_run)
         self._sources: Sources
         self._warnings: Counter[str] = Counter()
         self._first_places: dict[str, str] = {}
@@ -207,7 +210,7 @@ class Import:
                 continue
             before, after = effects.sections_of(stored.document), effects.sections_of(request.document)
             if self._merge:
-                after = effects.merged(before, after)
+                after = merging.sections_after(request, stored)
                 try:
                     effects.check(before, after, self._rules)
                 except HoldfastError as exc:
@@ -232,6 +235,7 @@ class Import:
         )
         if self._merge or self._overwrite:
             self._compare_all(staging)
+        self._create_groups(staging.inherited)
         try:
             failures = self._for_all(staging, self._pipeline, self._store, "importing", self._counts.total)
         except InterruptedCommandError:
@@ -252,6 +256,14 @@ class Import:
         raise CommandError(
             f"{where}: {cause}\n{done}. Fix the cause, then run the command again to continue", code, cause
         )
+
+    def _create_groups(self, inherited: set[str]) -> None:
+        """Creates the groups before their members, so that no device has to be written twice."""
+        if self._sources.groups or inherited:
+            create = partial(self._groups.create, given=self._sources.groups.values(), inherited=inherited)
+            call_cluster(self._options, self._namespace, None, create, writes=not self._dry_run)
+        for text in self._groups.notes():
+            note(text)
 
     def _check_quota(self) -> None:
         """Warns if the new devices exceed the quota of keys. Only a node knows their size in bytes."""
@@ -331,9 +343,9 @@ class Import:
                 self._merge or self._overwrite
             )
             counts["deleted_fields"] = self._deletions.fields if is_counted else None
-            print_json(
-                {**read, **counts, "notes": notes, "dry_run": self._dry_run, "seconds": round(seconds, 3)}
-            )
+            groups = {"created_groups": self._groups.created, "group_warnings": self._groups.warnings}
+            ending = {"notes": notes, "dry_run": self._dry_run, "seconds": round(seconds, 3)}
+            print_json(read | counts | groups | ending)
             return
         if self._dry_run:
             rows = (_preview(request) for _, request in islice(staging, SHOWN))

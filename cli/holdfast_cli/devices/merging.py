@@ -39,6 +39,12 @@ def is_superseded(request: pb.DevicesImportRequest, stored: pb.DevicesGetRespons
     )
 
 
+def sections_after(request: pb.DevicesImportRequest, stored: pb.DevicesGetResponse) -> effects.Sections:
+    """Returns a device's sections after the merge. One that exists takes only the file's own values."""
+    given = effects.own_sections_of if stored.HasField("document") else effects.sections_of
+    return effects.merged(effects.sections_of(stored.document), given(request.document))
+
+
 async def read(client: Client, requests: Sequence[pb.DevicesImportRequest]) -> list[Any]:
     """Returns the response to a Get of each device, or its error."""
     view = pb.DevicesGetRequest.VIEW_VALUES
@@ -80,7 +86,7 @@ def _trial_of(
     update: pb.DevicesUpdateRequest, request: pb.DevicesImportRequest, stored: pb.DevicesGetResponse
 ) -> pb.DevicesImportRequest:
     """Returns a dry run that the node checks as it would the update, which has none of its own."""
-    after = effects.merged(effects.sections_of(stored.document), effects.sections_of(request.document))
+    after = sections_after(request, stored)
     trial = pb.DevicesImportRequest(device=request.device, partial=True, dry_run=True)
     for name, values in after.items():
         if getattr(update, name):
@@ -91,7 +97,7 @@ def _trial_of(
 def _write_of(request: pb.DevicesImportRequest, stored: pb.DevicesGetResponse, dry_run: bool) -> Any:
     """Returns the request that merges a device into what is stored, or None if nothing would change."""
     before = effects.sections_of(stored.document)
-    after = effects.merged(before, effects.sections_of(request.document))
+    after = sections_after(request, stored)
     if not stored.HasField("document"):  # create it by import, to keep the file's version and times
         new = pb.DevicesImportRequest(
             device=request.device, document=request.document, partial=True, dry_run=dry_run

@@ -70,6 +70,11 @@ def _columns(_ctx: click.Context, _parameter: click.Parameter, pairs: tuple[tupl
     "--overwrite", is_flag=True,
     help="For existing devices, replace each section that is in the file, deleting its other fields.",
 )  # fmt: skip
+@click.option(
+    "--groups/--no-groups", default=None,
+    help="Create an export's groups that the namespace lacks even if existing devices are members, which get"
+    " their values at once; or create none. Default: create those that have no members yet.",
+)  # fmt: skip
 @dry_run_option
 @click.option("--state", type=StateFile(), help="Save the progress in this file, and resume from it.")
 @click.option(
@@ -97,7 +102,7 @@ def _columns(_ctx: click.Context, _parameter: click.Parameter, pairs: tuple[tupl
 @namespace_option
 def import_devices(
     options: Options, paths: tuple[str, ...], merge: bool, overwrite: bool, dry_run: bool,
-    encoding: str | None, namespace: str, state: Path | None, **table: Any,
+    encoding: str | None, namespace: str, state: Path | None, groups: bool | None, **table: Any,
 ) -> None:  # fmt: skip
     """Imports devices from AWS shadows, Azure twins, Ditto things, tables and Holdfast exports.
 
@@ -117,9 +122,9 @@ def import_devices(
         raise click.UsageError("--state needs files that can be read again, and no --dry-run")
     versions = [bulk.digest_of(Path(path)) for path in paths if state]
     pipeline = bulk.Pipeline(state, repr(("import", versions, namespace, merge, overwrite, encoding, table)))
-    importing.Import(options, namespace, pipeline, merge=merge, overwrite=overwrite, dry_run=dry_run).run(
-        paths, encoding, headers.TableOptions(**table)
-    )
+    importing.Import(
+        options, namespace, pipeline, merge=merge, overwrite=overwrite, dry_run=dry_run, groups=groups
+    ).run(paths, encoding, headers.TableOptions(**table))
 
 
 @click.argument("file", required=False, type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
@@ -135,9 +140,9 @@ def export_devices(
 ) -> None:
     """Exports devices to FILE or stdout, for `device import` or for another system.
 
-    The holdfast format includes values, versions and field timestamps. JSON is written as an array, or as
-    JSON Lines if FILE ends with .jsonl. FILE is compressed if it ends with .gz, and is replaced only once the
-    export is complete. Each document is consistent in itself, but the export is not a snapshot of the whole
-    fleet.
+    The holdfast format includes values, versions, field timestamps and the devices' groups. Every format says
+    which values are inherited. JSON is written as an array, or as JSON Lines if FILE ends with .jsonl. FILE
+    is compressed if it ends with .gz, and is replaced only once the export is complete. Each document is
+    consistent in itself, but the export is not a snapshot of the whole fleet.
     """
     exporting.export(options, namespace, None if str(file) == "-" else file, form, selection)

@@ -40,6 +40,8 @@ class Group:
         all_devices: Every device of the namespace is a member.
         priority: If two groups give a device the same field, the one with the higher priority wins.
         candidates: The changes that only some members have, oldest first. `Groups.apply` ignores them.
+        number: Of two groups with one priority, that with the lower number is older, and wins. `Groups.apply`
+            ignores it, and creates groups in the order in which they are given.
     """
 
     name: str
@@ -50,6 +52,7 @@ class Group:
     all_devices: bool = False
     priority: int = 0
     candidates: tuple[Candidate, ...] = ()
+    number: int = field(default=0, compare=False, repr=False)
 
 
 @dataclass(frozen=True)
@@ -82,6 +85,7 @@ def group_of(message: pb.DeviceGroup) -> Group:
         all_devices=message.all_devices,
         priority=message.priority,
         candidates=tuple(candidates),
+        number=message.number,
     )
 
 

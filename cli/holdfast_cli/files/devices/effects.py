@@ -47,6 +47,17 @@ def sections_of(document: pb.DeviceDocument) -> Sections:
     return {name: patches.loads(text) for name in SECTIONS if (text := getattr(document, name).json)}
 
 
+def own_sections_of(document: pb.DeviceDocument) -> Sections:
+    """Returns an imported document's sections without the settings that are inherited or fallbacks."""
+    sections = sections_of(document)
+    if pointers := {*(each.path for each in document.defaults), *document.fallbacks}:
+        settings, sections["desired"] = patches.fields(sections["desired"]), {}
+        for path, value in settings.items():
+            if patches.pointer(path) not in pointers:
+                patches.put(sections["desired"], path, value)
+    return sections
+
+
 def merged(before: Sections, given: Sections) -> Sections:
     """Returns a device's sections after the imported ones are merged into the stored ones."""
     return {

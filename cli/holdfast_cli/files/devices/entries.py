@@ -14,6 +14,8 @@ MORE: Final = "more"
 """The field in our exports that is true for all devices but the last, which reveals truncation."""
 PARTIAL: Final = "partial"
 """The field or column by which our exports mark partial settings, in every format."""
+GROUPS: Final = "namespace_groups"
+"""The field of the last device in which our own format has the groups, as a file of groups has them."""
 PART_OF_EXPORT: Final = f"this is only a part of an export: the device whose {MORE!r} is false is missing"
 """The warning for a truncated list. It is not an error, because a list may be a selection from an export."""
 OWN_FEATURE: Final = "holdfast"
@@ -45,6 +47,7 @@ class Entry:
         is_message: Whether it is one of a series of changes, of which the highest version wins.
         is_live: Whether its row exists although it has no settings.
         is_partial: Whether the device may have settings that `desired` lacks.
+        inheritance: Which of its settings are not its own, as an export says it, or None.
     """
 
     form: str
@@ -58,6 +61,7 @@ class Entry:
     row_version: Any = None
     is_live: bool = False
     is_partial: bool = False
+    inheritance: Any = None
 
 
 def shown(value: object) -> str:

@@ -11,14 +11,18 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NoReturn
 
+import msgspec
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.columns import labels_of
+from holdfast._shared.documents.exporting import INHERITANCE
 from holdfast._shared.documents.patches import Json
 from holdfast._shared.row_errors import RowError
+from holdfast.groups import Group
 
 from holdfast_cli.files.devices import names, times
 from holdfast_cli.files.devices.entries import (
     AZURE_NAMES,
+    GROUPS,
     MORE,
     OWN_FEATURE,
     PARTIAL,
@@ -64,7 +68,7 @@ _THING_FIELDS: Final = frozenset(
 )
 _HOLDFAST_FIELDS: Final = frozenset(
     ("device", "desired", "reported", "labels", "version", "row_version", "times", "stamps")
-) | {"delta", "revisions", "created_ms", "heard_ms", "point", "row_deleted", "sources"}
+) | {"delta", "revisions", "created_ms", "heard_ms", "point", "row_deleted", "sources", GROUPS}
 
 
 class Formats:
@@ -73,12 +77,14 @@ class Formats:
     Attributes:
         decoder: A JSON decoder that refuses duplicate names and notices numbers that lose digits.
         is_more_announced: Whether the last device read says that more of our export follows.
+        groups: The groups that our exports have carried, by name.
     """
 
     def __init__(self, warn: WarningCallback) -> None:
         self._warn = warn
         self._pages_go_on: set[bool] = set()
         self._rounded, self.is_more_announced = "", False
+        self.groups: dict[str, Group] = {}
         self.decoder = json.JSONDecoder(object_pairs_hook=_unique, parse_float=self._float)
 
     @property
@@ -96,6 +102,7 @@ class Formats:
         self.is_more_announced = value.get(MORE) is True
         for entry in self._recognised(value, name_of_file):
             entry.is_partial |= value.get(PARTIAL) is True
+            entry.inheritance = value.get(INHERITANCE, entry.inheritance)
             yield entry
         self._check_digits()
 
@@ -156,7 +163,7 @@ class Formats:
 
     def _leave_out(self, value: Json, known: Iterable[str]) -> None:
         for name in sorted(value.keys() - known):
-            if name not in (MORE, PARTIAL) and _holds_something(value[name]):
+            if name not in (MORE, PARTIAL, INHERITANCE) and _holds_something(value[name]):
                 self._warn(f"left out: {patches.printable(name[:60])}")
 
     # ---- AWS ----
@@ -263,6 +270,11 @@ class Formats:
         self._leave_out(value, _HOLDFAST_FIELDS)
         entry = Entry("Holdfast device", value["device"], version=value.get("version"))
         entry.row_version, entry.is_live = value.get("row_version"), value.get("row_deleted") is False
+        if GROUPS in value:
+            self._add_groups(value[GROUPS])
+        sources = object_at(value, "sources")
+        if any(object_at(sources, path).get("source") in ("group", "fallback") for path in sources):
+            self._warn("the defaults that `device show` prints become own values; `device export` keeps them")
         for section in value.keys() & {*_SECTIONS, "labels"}:
             setattr(entry, section, object_at(value, section))
             if "stamps" in value:
@@ -272,6 +284,15 @@ class Formats:
             if "times" in value and (given := object_at(object_at(value, "times"), section)):
                 entry.times[section] = given
         return entry
+
+    def _add_groups(self, value: Any) -> None:
+        try:
+            groups = msgspec.convert(value, list[Group])
+        except msgspec.ValidationError as error:
+            raise RowError(f"{GROUPS} is not as an export has written it", str(error)) from None
+        for group in groups:
+            if self.groups.setdefault(group.name, group) != group:
+                raise RowError(f"the files disagree about group {shown(group.name)}", "import one at a time")
 
 
 def no_name() -> NoReturn:

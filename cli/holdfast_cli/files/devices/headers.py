@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.columns import SECTIONS, field_of, path_of, split_kind
+from holdfast._shared.documents.exporting import INHERITANCE
 
 from holdfast_cli.files.columns import plain
 from holdfast_cli.files.devices import cells, names
@@ -56,8 +57,8 @@ class TableOptions(NamedTuple):
 class Column(NamedTuple):
     """The meaning of one column.
 
-    `role` is a section name, "device", "version", "row_version", "more", "partial" or "skip". `path` locates
-    the field in the section.
+    `role` is a section name, "device", "version", "row_version", "more", "partial", "inheritance" or "skip".
+    `path` locates the field in the section.
     """
 
     title: str
@@ -157,8 +158,8 @@ class Header:
     def _other(self, title: str, name: str, kind: str) -> Column:
         """Decides the role of a column whose title names no section."""
         others = self._options.others
-        if title == PARTIAL and (self._is_export or (self._has_sections and others is None)):
-            return Column(title, PARTIAL)
+        if title in (PARTIAL, INHERITANCE) and (self._is_export or (self._has_sections and others is None)):
+            return Column(title, title)
         if _is_secret(name):
             to = others if others in SECTIONS else "desired"
             advice = option(title, f"{to}{patches.pointer([name])}:text")

@@ -47,6 +47,7 @@ class Sources:
         place: The location of the last item read, for messages.
         bytes_read: The total for all files.
         guessed: The union of `Spreadsheet.guessed` for all tables.
+        groups: As in `Formats`.
     """
 
     def __init__(
@@ -59,6 +60,7 @@ class Sources:
         self.place = ""
         self.bytes_read = 0
         self.guessed: dict[str, Column] = {}
+        self.groups = self._formats.groups
 
     def size(self) -> int | None:
         """Returns the total size in bytes, or None if a source is a pipe or a folder."""

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
 
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.columns import labels_of, put
 from holdfast._shared.documents.document import SECTIONS
+from holdfast._shared.documents.exporting import INHERITANCE
 from holdfast._shared.row_errors import RowError
 
 from holdfast_cli.files import layout, tables
@@ -185,6 +187,8 @@ class Spreadsheet:
             self._lacks_last_row &= cells.WORDS.get(cell) is not False
         elif column.role == PARTIAL:
             entry.is_partial = cells.WORDS.get(cell) is not False
+        elif column.role == INHERITANCE:
+            entry.inheritance = _inheritance_in(cell)
         elif column.role != "skip":
             self._read_field(entry, column, cell)
         elif not column.title:
@@ -202,6 +206,13 @@ class Spreadsheet:
         if cell == "null" and column.role == "labels":
             self._warn(f"null in the column {shown(column.title)} is text, as all labels are")
         put(getattr(entry, column.role), column.path, value)
+
+
+def _inheritance_in(cell: str) -> Any:
+    try:
+        return patches.loads(cell)
+    except (ValueError, RecursionError):
+        raise RowError(f"{shown(cell)} is not JSON", "remove the column to import own values") from None
 
 
 def _advice(column: Column, error: RowError) -> str:

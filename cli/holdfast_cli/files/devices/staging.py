@@ -16,6 +16,8 @@ from typing import Any, Final
 
 from holdfast._shared.documents import checks, patches, rows, schema
 from holdfast._shared.documents.document import SECTIONS
+from holdfast._shared.documents.exporting import add_inheritance
+from holdfast._shared.documents.groups import GROUPS_MAX
 from holdfast._shared.documents.imported import IMPORTED_VERSION_MAX
 from holdfast._shared.row_errors import RowError
 from holdfast.errors import HoldfastError
@@ -32,6 +34,7 @@ class Staging:
 
     Attributes:
         forms: The number of devices in each format.
+        inherited: The names of the groups from which devices have values.
     """
 
     def __init__(self, rules: str, warn: WarningCallback, *, as_patches: bool = False) -> None:
@@ -46,6 +49,7 @@ class Staging:
         self._rules, self._warn, self._as_patches = "" if as_patches else rules, warn, as_patches
         self._latest_ms = round(1000 * time.time()) + _DAY_MS
         self.forms: Counter[str] = Counter()
+        self.inherited: set[str] = set()
         # The empty name makes a file that is gone when the process ends, however it ends.
         self._database = sqlite3.connect("", check_same_thread=False)
         self._database.execute(f"PRAGMA cache_size = -{_CACHE_KIB}")
@@ -121,7 +125,14 @@ class Staging:
             if values and name == "desired" and self._rules:
                 schema.check(self._rules, values)
         request.partial = entry.is_partial
+        self._add_inheritance(request.document, entry)
         return request
+
+    def _add_inheritance(self, document: pb.DeviceDocument, entry: Entry) -> None:
+        if entry.inheritance is not None and entry.desired is not None:
+            add_inheritance(document, entry.desired, entry.inheritance)
+            if len(self.inherited) < GROUPS_MAX:
+                self.inherited.update(each.group for each in document.defaults)
 
     def _add_times(self, section: pb.DeviceSection, values: patches.Json, times: dict[str, Any]) -> None:
         valid = {path: at for path, at in times.items() if type(at) is int and 0 < at < self._latest_ms}

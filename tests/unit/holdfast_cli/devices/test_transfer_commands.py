@@ -82,6 +82,8 @@ def test_a_device_that_exists_is_replaced_only_when_asked(console):
         (lines({"device": "b", "labels": {"a": 1}}), "labels/a"),
         (lines({"device": "b" * 6000, "desired": {}}), "6000 bytes"),
         (lines({"device": 17, "desired": {}}), "a name that is text"),
+        (lines({"device": "b", "desired": {}, "inheritance": {"unset": "/a"}}), "inheritance: is not as"),
+        (lines({"device": "b", "desired": {}, "namespace_groups": [{}]}), "namespace_groups is not as"),
         (lines({"device": "b", "desired": {}, "version": 2**31}), "version must be"),
     ],
     ids=lambda each: each[:30],
@@ -149,6 +151,7 @@ def test_an_import_stops_at_a_failure_of_the_cluster_and_can_go_on(console, monk
 def test_an_export_is_imported_as_it_was(console, form, name, tmp_path):
     """Also values and names that look like something else. Our own format keeps the times too."""
     labels = {"a/b": "007", "c": "", "d": '"x"'}
+    inheritance = {"groups": {"g": {"/a~1b~0": 1.234}}, "fallbacks": {"/f/on": False}, "unset": ["/led"]}
     fleet = [
         {
             "device": device,
@@ -157,7 +160,7 @@ def test_an_export_is_imported_as_it_was(console, form, name, tmp_path):
             "reported": {"f": {"a": 1}},
             "labels": labels,
         }
-        | {"times": {"desired": {"/f/on": 1234}}}
+        | {"times": {"desired": {"/f/on": 1234}}, "inheritance": inheritance}
         for device in ("Total", "007", ' a,"b"', "device")
     ]
     assert console.run("device", "import", "-", stdin=json.dumps(fleet)).exit_code == 0
@@ -168,6 +171,7 @@ def test_an_export_is_imported_as_it_was(console, form, name, tmp_path):
 
     assert done.exit_code == 0, done.stderr
     before, after = (each.json("device", "export") for each in (console, other))
+    assert [each["inheritance"] for each in after] == [inheritance] * 4
     for each in () if form == "holdfast" else before + after:
         del each["times"]
     assert json.dumps(after, sort_keys=True) == json.dumps(before, sort_keys=True)
@@ -269,3 +273,21 @@ def test_partial_settings_stay_partial_through_an_export_and_an_import(console, 
     assert "left out" not in (other := Console()).run("device", "import", "-", stdin=exported).stderr
 
     assert [other.json("device", "show", name)["partial"] for name in ("patched", "whole")] == [True, False]
+
+
+def test_a_merge_takes_only_own_values_and_those_that_were_edited_in_the_file(console):
+    inherited = {"/tz": "CET", "/mode": "eco"}
+    lamp = {"device": "lamp", "desired": {"tz": "CET", "mode": "eco", "level": 1}}
+    console.run("device", "import", "-", stdin=lines(lamp | {"inheritance": {"groups": {"oslo": inherited}}}))
+    exported = console.run("device", "export", "--format", "csv")
+    assert "lacks the groups" in exported.stderr
+    edited = exported.stdout.replace(",eco,", ",off,")
+    (other := Console()).run("device", "set", "lamp", "tz=UTC")
+
+    for each in (other, empty := Console()):
+        each.run("device", "import", "-", "--merge", stdin=edited)
+
+    (merged,), (created,) = other.json("device", "export"), empty.json("device", "export")
+    assert (merged["desired"], "inheritance" in merged) == ({"tz": "UTC", "mode": "off", "level": 1}, False)
+    assert created["desired"] == {"tz": "CET", "mode": "off", "level": 1}
+    assert created["inheritance"] == {"groups": {"oslo": {"/tz": "CET"}}}
