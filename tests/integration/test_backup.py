@@ -10,6 +10,7 @@ from pathlib import Path
 import holdfast
 import pytest
 from holdfast import MarkKind
+from holdfast.groups import Group
 from holdfast_cli.backup import expiry, restore, store
 from holdfast_cli.commands import CommandError
 
@@ -39,6 +40,7 @@ def test_a_lost_cluster_can_be_restored_onto_more_nodes(tmp_path):
         ):
             client.put_many(KEYS)
             client.put("brief", "v", ttl=1000)
+            old.run("rollout start lamps tz=UTC --standing --prefix lamp- -n fleet")
             old.run(f"backup create {tmp_path}/backups")
             lost = client.put("late", "lost").revision
             while not isinstance(watch.next(), holdfast.Event):
@@ -69,6 +71,8 @@ def test_a_lost_cluster_can_be_restored_onto_more_nodes(tmp_path):
                     kinds.append(item.kind)
                 assert (MarkKind.SNAPSHOT_BEGINS in kinds, item.value) == (True, b"new")
                 assert new.run("get k", 3, {"HOLDFAST_TOKEN": token})["reason"] == "PERMISSION_DENIED"
+                client.devices.update("lamp-1", desired={"level": 1})
+                assert client.devices.get("lamp-1").desired == {"level": 1, "tz": "UTC"}
                 policy = new.run("namespace show fleet")
                 assert policy["max_keys"] == 1_000_000
                 assert (policy["eviction"], policy["budget_bytes"], policy["shards"]) == (
@@ -128,6 +132,31 @@ def test_a_namespace_with_keys_is_not_overwritten(cluster):
         assert content(client) == KEYS
     beside = command(cluster, "namespace show beside")
     assert (beside["max_bytes"], beside["max_operations_per_s"]) == (1 << 30, 1_000_000)
+
+
+def test_a_backups_groups_replace_newer_ones_and_lose_the_changes_that_have_no_rollout(cluster, tmp_path):
+    lamps, fans = Group("lamps", {"tz": "UTC"}, prefix="lamp-"), Group("fans", {"rpm": 9}, prefix="fan-")
+    for name in ("grouped", "regrouped"):
+        command(cluster, f"namespace create {name} --noevict --hashed --shards 2")
+    with (
+        holdfast.connect_blocking(cluster.endpoints, namespace="grouped", timeout_s=30) as source,
+        holdfast.connect_blocking(cluster.endpoints, namespace="regrouped", timeout_s=30) as target,
+    ):
+        source.groups.apply([lamps])
+        source.devices.update("lamp-1", desired={"level": 1})
+        source.rollouts.start("tried", {"tz": "CET"}, prefix="lamp-", standing=True, canary=1)
+        backup = command(cluster, f"backup create {tmp_path} -n grouped")["backup"]
+        target.groups.apply([fans, Group("lamps", {"tz": "EET"}, prefix="lamp-")])
+
+        notes = command(cluster, f"backup restore {backup} -n grouped --as regrouped")["notes"]
+
+        assert [text.rpartition(": ")[2] for text in notes if "groups" in text] == ["fans", "lamps"]
+        assert target.devices.get("lamp-1").source("tz") == ("group", "lamps")
+        for name, desired in (("lamp-2", {"level": 2, "tz": "UTC"}), ("fan-1", {"level": 2})):
+            target.devices.update(name, desired={"level": 2})
+            assert target.devices.get(name).desired == desired
+        eventually(lambda: target.groups.get("lamps").candidates[0].aborted, "the change is aborted")
+        assert not source.groups.get("lamps").candidates[0].aborted
 
 
 def test_shards_may_change_during_a_backup(cluster, tmp_path, monkeypatch):

@@ -16,6 +16,7 @@ import grpc
 import holdfast
 import pytest
 from holdfast import HoldfastError, Level, Mark, MarkKind, Reason
+from holdfast.groups import Group
 from holdfast.patterns import BlockingLock, LeaseLostError
 from holdfast.v1 import cache_pb2, cache_pb2_grpc
 from holdfast.v1.recovery_pb2 import ApplyRecoveryRequest
@@ -80,6 +81,7 @@ def test_one_survivor_serves_again_and_every_client_learns_of_it(tmp_path):
             stub = cache_pb2_grpc.CacheStub(channel)
             key = cache_pb2.Key(key_text="z")
             token = stub.Put(cache_pb2.PutRequest(key=key, put={"value": b"last"})).header.token
+            locks.groups.apply([lamps := Group("lamps", {"tz": "UTC"}, prefix="lamp-")])
             before = client.put("a", "first", ttl_ms=3_600_000).revision
             watched = pool.submit(asyncio.run, watch_until(cluster.endpoints, b"second", is_watching))
             assert is_watching.wait(30)
@@ -92,7 +94,7 @@ def test_one_survivor_serves_again_and_every_client_learns_of_it(tmp_path):
                 assert [node["node"] for node in plan["lost"]] == [2, 3]
                 assert plan["placement_lost"]
                 assert [(each["namespace"], each["on_node"]) for each in plan["ranges"]] == [
-                    ("default", 1), ("default", 1), ("locks", 1)
+                    ("default", 1), ("default", 1), ("holdfast.jobs", 1), ("locks", 1)
                 ]  # fmt: skip
                 assert all(0 < each["complete_until_ms"] <= lost_ms + 1000 for each in plan["ranges"])
                 shown = Holdfast(cluster.endpoints)("recover", "plan")
@@ -118,6 +120,10 @@ def test_one_survivor_serves_again_and_every_client_learns_of_it(tmp_path):
             with pytest.raises(grpc.RpcError, match="incarnation"):
                 stub.Get(cache_pb2.GetRequest(key=key, get={"level": "LEVEL_SESSION"}, token=token))
             client.put("a", "second")
+            assert locks.groups.list() == [lamps]
+            locks.groups.apply([Group("lamps", {"tz": "CET"}, prefix="lamp-")])
+            locks.devices.update("lamp-1", desired={"level": 1})
+            assert locks.devices.get("lamp-1").desired == {"level": 1, "tz": "CET"}
             assert watched.result(30).count(MarkKind.SNAPSHOT_BEGINS) == 2
         lost_nodes_end_and_new_ones_get_replicas(cluster)
 

@@ -21,6 +21,7 @@ import pytest
 from click.testing import CliRunner
 from holdfast._admin.methods import Admin
 from holdfast.errors import HoldfastError, Reason
+from holdfast.groups import Group
 from holdfast.v1.devices_pb2 import DevicesGetRequest
 from holdfast.v1.devices_pb2_grpc import DevicesStub
 from holdfast_cli.app import root
@@ -34,7 +35,7 @@ from tests.waiting import waiting_until
 
 pytestmark = pytest.mark.slow
 
-EMPTY = ("lost", "leased", "empty", "halfway", "second", "lamps")
+EMPTY = ("lost", "leased", "empty", "halfway", "second", "lamps", "grouped")
 REFUSED = 3
 
 
@@ -192,10 +193,10 @@ def test_a_living_source_is_only_handed_over_and_loses_no_write(regions):
     """The handover needs no worker, and is safe to repeat."""
     eu, us = regions
     assert "is alive" in us.refuses("mirror promote shop")
-    with eu.client("shop") as client:
-        client.rollouts.start("defaults", {"a": 1}, all_devices=True, standing=True)
-    assert "rollout defaults has not ended" in us.refuses("mirror promote shop --planned")
-    eu("job delete shop/defaults --confirm defaults")
+    with eu.client("fleet") as client:
+        client.rollouts.start("tried", {"a": 1}, all_devices=True)
+    assert "rollout tried has not ended" in us.refuses("mirror promote fleet --planned")
+    eu("job delete fleet/tried --confirm tried")
 
     def write():  # noqa: RET503 - the loop has no end
         with eu.client("shop") as client:
@@ -206,6 +207,7 @@ def test_a_living_source_is_only_handed_over_and_loses_no_write(regions):
                     return n, error.reason
 
     with ThreadPoolExecutor(1) as pool, frozen(us.worker):
+        eu("rollout start lamps tz=UTC --standing --prefix lamp- -n shop")
         writing = pool.submit(write)
         eventually(lambda: b"w0" in eu.content("shop"), "the writer has begun")
         [row] = us("mirror promote shop --planned")
@@ -219,6 +221,42 @@ def test_a_living_source_is_only_handed_over_and_loses_no_write(regions):
     assert {f"w{n}".encode() for n in range(acknowledged)} <= us.content("shop").keys()
     assert us("mirror promote shop --planned")[0]["lossless"]
     assert not us.is_read_only("shop")
+    with us.client("shop") as client:
+        client.devices.update("lamp-1", desired={"level": 1})
+        assert client.devices.get("lamp-1").desired == {"level": 1, "tz": "UTC"}
+
+
+def test_groups_follow_and_survive_a_failover_and_the_way_back(regions, tmp_path):
+    """The mirror has missed the last group. A change that was being tried has no rollout there."""
+    eu, us = regions
+    lamps, late = Group("lamps", {"tz": "UTC"}, prefix="lamp-"), Group("late", {"rpm": 9}, prefix="fan-")
+    for region in regions:
+        region("namespace set grouped --noevict")
+    us.start_worker(eu)
+    us("mirror create grouped --from eu")
+    with eu.client("grouped") as source, us.client("grouped") as mirror:
+        source.groups.apply([lamps])
+        source.devices.update("lamp-1", desired={"level": 1})
+        source.rollouts.start("tried", {"tz": "CET"}, prefix="lamp-", standing=True, canary=1)
+        eventually(lambda: mirror.groups.list() == source.groups.list(), "the group and its change arrive")
+        with pytest.raises(HoldfastError, match="READ_ONLY"):
+            mirror.groups.apply([late])
+        become_equal(eu, us, "grouped")
+        us.stop_worker()
+        source.groups.apply([late])
+        with frozen(eu.cluster.nodes[1].process):
+            us("mirror promote grouped --timeout 2s")
+
+        eventually(lambda: mirror.groups.get("lamps").candidates[0].aborted, "the change is aborted")
+        assert mirror.devices.sync("lamp-1").patch == {"level": 1, "tz": "UTC"}
+        mirror.groups.apply([Group("pumps", {"bar": 2}, prefix="pump-")])
+        eu("job delete grouped/tried --confirm tried")
+        eu.start_worker(us)
+        eu(f"mirror reverse grouped --from us --save {tmp_path}")
+        eu("mirror promote grouped --planned")
+        assert [each.name for each in source.groups.list()] == ["lamps", "pumps"]
+        source.devices.update("pump-1", desired={"level": 1})
+        assert source.devices.get("pump-1").desired == {"level": 1, "bar": 2}
 
 
 def test_a_lost_region_is_fenced_when_it_returns_and_its_last_writes_are_saved(regions, tmp_path):

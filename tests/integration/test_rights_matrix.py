@@ -458,6 +458,7 @@ FURTHER = {
     "owner": {"SetNamespace", "DeleteNamespace", "GetNamespaceFigures", "GetReadSample"},
 }
 OF_MIRRORS = {"Follow", "Apply", "Status", "Promote", "SetSuccessor", "Renew", "ReadAccess", "CopyAccess"}
+OF_MIRRORS |= {"ReadGroups", "CopyGroups"}
 OF_ROLLOUTS = {method.name for method in rollouts_pb2.DESCRIPTOR.services_by_name["Rollouts"].methods}
 
 

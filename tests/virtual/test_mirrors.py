@@ -309,6 +309,29 @@ async def test_a_late_copy_of_revocations_undoes_nothing(cluster):
     assert [each.key for each in present.revocations] == ["a" * 64]
 
 
+@with_cluster(1)
+async def test_a_late_or_damaged_copy_of_groups_undoes_nothing(cluster):
+    pair = await pair_in(cluster, eviction="noevict")
+    await pair.follow()
+    await pair.round()
+    before, rule = (
+        (await pair.call("ReadGroups")).revision,
+        {"name": "g", "labels": "{}", "values": '{"a":1}'},
+    )
+    groups = {"rules": [rule], "is_adopted": True}
+    copied, again = [await pair.call("CopyGroups", if_revision=before, groups=groups) for _ in range(2)]
+
+    assert copied == again
+    assert (await refusal(pair.call("CopyGroups", if_revision=before))).field == "if_revision"
+    for damage in ({"values": "[1]"}, {"changes": [{"patch": "{}"}]}):
+        call = pair.call("CopyGroups", if_revision=copied.revision, groups={"rules": [rule | damage]})
+        assert (await refusal(call)).field == "groups"
+    await pair.call("Promote")
+    assert (await refusal(pair.call("CopyGroups", if_revision=copied.revision))).field == "role"
+    await pair.mirror.devices.update("lamp", desired={"b": 2})
+    assert (await pair.mirror.devices.get("lamp")).desired == {"a": 1, "b": 2}
+
+
 @with_cluster()
 async def test_an_old_primary_ends_its_watches_and_starts_none(cluster):
     """A new snapshot would be called complete, and no change would ever follow it."""

@@ -22,6 +22,12 @@ _DEVICE_FIELDS: Final = {
     "Access/RevokeToken": "device",
     "Access/RevokeCertificate": "name",
 }
+_OMITTED_FIELDS: Final = {
+    "Access/RevokeCertificate": "earlier_than",
+    "Backup/StageNamespace": "groups",
+    "GroupStore/Edit": "rules",
+    "Mirrors/CopyGroups": "groups",
+}
 _KEY_PATH: Final = re.compile(r"(/v1/namespaces/[a-z0-9._-]{1,64}/keys/)(.*)", re.DOTALL)
 _METHOD_OR_PAGE: Final = re.compile(r"/(?:holdfast|grpc)\.[\w.]{1,60}/\w{1,60}|/[a-z.]{0,20}")
 
@@ -72,12 +78,9 @@ def _without_values(method: str, request: Any) -> Any:
             _strip_selection(group)
         if request.ByteSize() > REQUEST_BYTES_MAX:
             request.ClearField("groups")
-    elif method == "GroupStore/Edit":
+    elif method in _OMITTED_FIELDS:
         request = deepcopy(request)
-        request.ClearField("rules")
-    elif method == "Access/RevokeCertificate":
-        request = deepcopy(request)
-        request.ClearField("earlier_than")
+        request.ClearField(_OMITTED_FIELDS[method])
     elif method == "Mirrors/CopyAccess":
         request = deepcopy(request)
         for revocation in request.revocations:

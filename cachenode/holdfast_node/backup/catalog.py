@@ -6,6 +6,7 @@ Invariants:
 - A namespace is replaced only after all nodes have durably recorded that it is closed.
 - A namespace is replaced only if it is empty, or if its keys came from a restore.
 - A namespace is marked as staged before it is replaced, and only EndRestore reopens it.
+- A namespace is reopened only once all its shards have the restored groups.
 - A duplicate request changes nothing, however late it arrives during its restore.
 """
 
@@ -33,11 +34,12 @@ from holdfast_node.access.table import ENABLED, RESTORE, RESTORED, AccessTable, 
 from holdfast_node.backup import users
 from holdfast_node.backup.refusals import check_covers, not_empty
 from holdfast_node.cache.policy import Consumer, Mirror, Role
+from holdfast_node.feature_levels import SAFE_DEFAULTS_LEVEL
 from holdfast_node.node.access_sync import SPREAD_S
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import namespaces
 from holdfast_node.placement.cluster import Namespace, Refusal, ids
-from holdfast_node.placement.commands import SetPlanning
+from holdfast_node.placement.commands import SetGroups, SetPlanning
 from holdfast_node.placement.policies.node_choice import new_namespace
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
@@ -45,6 +47,7 @@ from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.placement import convert, name_reuse
 from holdfast_node.rpc.placement.access_service import AccessWriter
+from holdfast_node.rpc.placement.confirmation import confirm_groups
 from holdfast_node.rpc.placement.leader import LeaderAction, Leading
 
 ALL_NODES_S = 3.0
@@ -229,6 +232,9 @@ class CatalogCalls:
         cuts, shard_bytes = tuple(request.cuts), tuple(request.shard_bytes)
         if shard_bytes and len(shard_bytes) != len(cuts) + 1:
             raise invalid("shard_bytes", f"needs {len(cuts) + 1} sizes or none, but has {len(shard_bytes)}")
+        groups = convert.requested_groups(request.groups)
+        if groups.is_adopted and leading.state.level < SAFE_DEFAULTS_LEVEL:
+            raise invalid("groups", "can be restored only after `holdfast cluster upgrade --finalize`")
         async with self._writer.lock:
             restore = require_restore(leading.state.access, request.id)
             if namespace.name not in restore.namespaces:
@@ -248,6 +254,8 @@ class CatalogCalls:
             restore.staged[:] = sorted({*restore.staged, namespace.name})
             await self._store_everywhere(leading, restore)
             answer = await self._writer.leader.propose(leading, command._replace(replace=True), dry_run=False)
+            if groups.is_adopted:
+                await self._writer.leader.propose(leading, SetGroups(namespace.name, groups), dry_run=False)
             restore.replaced.append(namespace.name)
             rows = {RESTORE: restore.SerializeToString(), **_gap_rows(leading, namespace.name)}
             await self._writer.commit(leading, rows)
@@ -274,6 +282,8 @@ class CatalogCalls:
                 raise error(Reason.CONDITION_FAILED, "the restore has begun to load keys: abort it again")
             if restore.staged:
                 await self._old_shards_removed(leading, restore)
+            for name in () if request.abort else restore.staged:
+                await confirm_groups(leading, name, self._context.now)
             last: Rows = {RESTORE: b""}
             if restore.whole_cluster and request.abort:
                 last = t.awaiting_restore(founder_only=restore.founder_only)

@@ -124,6 +124,8 @@ class BackupService:
             stale=stale,
             memory_bytes=shard.state.sizes.memory_bytes,
         )
+        if shard.groups.revision > request.groups_revision:
+            head.groups.CopyFrom(shard.groups.message())
         async with asyncio.timeout(STALLED_S):
             await call.send(head)
         began = system.thread_cpu()

@@ -34,7 +34,7 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.placement import convert
 from holdfast_node.rpc.placement.admin import check_not_restoring, new_home
-from holdfast_node.rpc.placement.confirmation import confirm_settings
+from holdfast_node.rpc.placement.confirmation import confirm_groups, confirm_settings
 from holdfast_node.rpc.placement.leader import LeaderAction, LeaderCalls, Leading
 
 PEER_BYTES_MAX: Final = 256
@@ -199,6 +199,7 @@ class RoleCalls:
             results = await self._survey(leading, space)
             opens_at = self._context.now() + request.wait_ms / 1000
             await self._renumber(leading, space, results)
+            await confirm_groups(leading, space.name, self._context.now)
             await asyncio.sleep(opens_at - self._context.now())
             await self._set(leading, space, space.mirror._replace(role=Role.PROMOTED))
         status = await self._status(leading, request)

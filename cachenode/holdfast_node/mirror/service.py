@@ -1,4 +1,4 @@
-"""Serves Mirrors.Apply and Mirrors.Renew on any node. roles.py and access.py have the other methods."""
+"""Serves Mirrors.Apply and Mirrors.Renew on any node. Other modules here have the other methods."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from holdfast.v1 import mirrors_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.policy import Mirror, Role
 from holdfast_node.mirror.access import AccessCalls
+from holdfast_node.mirror.groups import GroupCalls
 from holdfast_node.mirror.roles import RoleCalls, namespace_of, wrong_role
 from holdfast_node.mirror.steps import Steps
 from holdfast_node.node.node import NodeCore
@@ -36,11 +37,13 @@ class MirrorsService:
         self._context, self._core, self._gateway = context, core, gateway
         self._roles = RoleCalls(context, gateway, writer.leader)
         self._access = AccessCalls(writer)
+        self._groups = GroupCalls(writer.leader)
 
     def methods(self) -> list[Method]:
         """Returns the gRPC methods of the Mirrors service."""
         own: dict[str, Handler] = {"Apply": self._apply, "Renew": self._renew}
-        return methods_of(pb, "Mirrors", self._roles.handlers() | self._access.handlers() | own)
+        at_leader = self._roles.handlers() | self._access.handlers() | self._groups.handlers()
+        return methods_of(pb, "Mirrors", at_leader | own)
 
     async def _apply(self, request: pb.MirrorsApplyRequest, call: Call) -> pb.MirrorsApplyResponse:
         page, start = request.page, getattr(request, "from")

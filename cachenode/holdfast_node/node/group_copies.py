@@ -22,6 +22,9 @@ class GroupCopies:
         """Returns the latest groups that have arrived, which may be behind the placement group's."""
         return self._copies.get(namespace, NO_GROUPS)
 
+    def all(self) -> Mapping[str, Groups]:
+        return self._copies
+
     def revisions(self) -> dict[str, int]:
         return {name: groups.revision for name, groups in self._copies.items()}
 

@@ -17,6 +17,7 @@ import logging
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from typing import NamedTuple, TypeVar
 
+from holdfast._shared.documents.groups import Groups
 from holdfast._shared.floor import LEVEL_MIN
 from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast._shared.text import group_text
@@ -175,7 +176,7 @@ class Coordinator:
         final = await self._close(attempt, first)
         outcome = final.outcome
         _check(outcome, me)
-        state, groups, revision = new_cluster(outcome, attempt, me)
+        state, groups, revision = new_cluster(outcome, attempt, me, await self._groups(outcome, addresses))
         await gather_all(
             self._run_step(n, addresses, Step(kind=Step.KIND_SWITCH, attempt=attempt)) for n in nodes
         )
@@ -194,6 +195,13 @@ class Coordinator:
         finish = Step(kind=Step.KIND_FINISH, attempt=attempt, metadata=metadata)
         await gather_all(self._run_step(node, addresses, finish) for node in nodes)
         return final
+
+    async def _groups(self, outcome: Outcome, addresses: Mapping[int, str]) -> dict[str, Groups]:
+        """Fetches the newest groups of devices of each namespace."""
+        return {
+            name: Groups.of((await self._run_step(node, addresses, Step(groups_of=name))).groups)
+            for name, node in outcome.holders_of_groups().items()
+        }
 
     async def _close(self, attempt: pb.RecoveryAttempt, first: Surveyed) -> Surveyed:
         """Stops groups on the surviving nodes until a survey shows that all remaining ones can be kept.

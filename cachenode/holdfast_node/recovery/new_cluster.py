@@ -3,14 +3,18 @@
 Invariants:
 - Every counter jumps beyond what the lost nodes could have assigned, so no id is used twice.
 - No plan is open. A lost node remains, marked as gone, only if a kept shard names it.
-- The permissions are the newest that any survivor has.
+- The permissions and the groups of devices are the newest that any survivor has.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from dataclasses import replace
 from operator import attrgetter
+from types import MappingProxyType
 from typing import NamedTuple
 
+from holdfast._shared.documents.groups import Groups
 from holdfast._shared.floor import LEVEL_MIN
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.units import Units
@@ -21,10 +25,8 @@ from holdfast_node.cache.encoding.commands import policy_of
 from holdfast_node.cache.policy import Eviction, Policy
 from holdfast_node.feature_levels import SAFE_DEFAULTS_LEVEL
 from holdfast_node.namespace_limits import Limits
-from holdfast_node.placement import group_rules
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Namespace, Node, StoredShard
 from holdfast_node.placement.codec import read
-from holdfast_node.placement.commands import SetGroups
 from holdfast_node.placement.nodes import NODE_ID_MAX
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.recovery.outcome import Outcome
@@ -66,7 +68,10 @@ def active_level(outcome: Outcome) -> int:
     return max(outcome.known.state.level, outcome.known.metadata.level)
 
 
-def new_cluster(outcome: Outcome, attempt: pb.RecoveryAttempt, coordinator: int) -> NewCluster:
+def new_cluster(
+    outcome: Outcome, attempt: pb.RecoveryAttempt, coordinator: int,
+    device_groups: Mapping[str, Groups] = MappingProxyType({}),
+) -> NewCluster:  # fmt: skip
     """Builds the placement state of the recovered cluster.
 
     The placement group, and any range without a surviving replica, start on the coordinator.
@@ -105,7 +110,7 @@ def new_cluster(outcome: Outcome, attempt: pb.RecoveryAttempt, coordinator: int)
 
     state.access = _with_gaps(state, outcome)
     if state.level >= SAFE_DEFAULTS_LEVEL:
-        _carry_groups(state, old, outcome)
+        _carry_groups(state, outcome, device_groups)
 
     named = {node for shard in state.shards.values() for node in shard.replicas}
     state.nodes = {number: _node(outcome, number) for number in sorted(named | outcome.surveys.keys())}
@@ -114,13 +119,15 @@ def new_cluster(outcome: Outcome, attempt: pb.RecoveryAttempt, coordinator: int)
     return NewCluster(state, groups, max(attempt.incarnation, highest + REVISION_JUMP))
 
 
-def _carry_groups(state: PlacementState, old: PlacementState, outcome: Outcome) -> None:
+def _carry_groups(state: PlacementState, outcome: Outcome, newest: Mapping[str, Groups]) -> None:
     """Gives the namespaces their groups, with revisions above any that a node or a shard may have."""
-    state.groups_revision = (
-        max(old.groups_revision, *outcome.known.metadata.groups_revisions.values(), 0) + JUMP
-    )
-    for name in sorted(state.namespaces.keys() & old.groups.keys()):
-        group_rules.set_all(state, SetGroups(name, old.groups[name]))
+    known = outcome.known
+    seen = [known.state.groups_revision, *known.metadata.groups_revisions.values()]
+    state.groups_revision = max([*seen, *(groups.revision for groups in newest.values())]) + JUMP
+    for name in sorted(state.namespaces.keys() & newest.keys()):
+        state.groups_revision += 1
+        rules = tuple(replace(rule, revision=state.groups_revision) for rule in newest[name].rules)
+        state.groups[name] = Groups(rules, state.groups_revision, newest[name].is_adopted)
 
 
 def _with_gaps(state: PlacementState, outcome: Outcome) -> AccessTable:

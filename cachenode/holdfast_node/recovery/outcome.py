@@ -121,6 +121,15 @@ class Outcome(NamedTuple):
         fingerprint = self.known.metadata.incarnation, sorted(self.lost), losses, epoch
         return hashlib.sha256(repr(fingerprint).encode()).hexdigest()[:8]
 
+    def holders_of_groups(self) -> dict[str, int]:
+        """Returns for each namespace the survivor that has its newest groups of devices."""
+        copies = (
+            (revision, name, node)
+            for node, survey in self.surveys.items()
+            for name, revision in survey.groups_revisions.items()
+        )
+        return {name: node for _, name, node in sorted(copies)}
+
     def to_close(self) -> set[int]:
         """Returns the groups that the recovery does not keep, and must therefore stop for good."""
         return {each.entry.group for each in self.held} - {entry.group for entry in self.kept}

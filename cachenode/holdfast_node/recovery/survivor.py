@@ -20,6 +20,7 @@ from functools import partial
 from operator import attrgetter
 
 from google.protobuf.message import DecodeError
+from holdfast._shared.documents.groups import NO_GROUPS
 from holdfast._shared.protocol.shard_messages import shard_message, shard_of
 from holdfast.errors import Reason, error
 from holdfast.keys import KeyRange
@@ -52,6 +53,7 @@ from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Node
 from holdfast_node.placement.codec import write
 from holdfast_node.placement.replica import PlacementReplica
 from holdfast_node.placement.state import PlacementState
+from holdfast_node.recovery import held_groups
 from holdfast_node.shard.shard import Shard
 from holdfast_node.v1 import recovery_pb2 as pb
 from holdfast_node.v1.placement_pb2 import PlacementNode
@@ -69,6 +71,7 @@ class _Closed:
     Attributes:
         status: The replica's status at the monotonic time `at`.
         applied: The index of the last entry that the replica's state contains.
+        groups: The groups of devices that it held.
     """
 
     replica: LocalReplica
@@ -76,6 +79,7 @@ class _Closed:
     status: pb.SurvivingReplica
     at: float
     applied: int
+    groups: held_groups.ByNamespace
 
 
 class GivenUpError(DirectoryRefusedError):
@@ -184,12 +188,19 @@ class Survivor:
             strangers=self._strangers,
             free_bytes=shutil.disk_usage(self._directory.path).free,
             program_level=LEVEL_MAX,
+            groups_revisions={name: groups.revision for name, groups in self._newest_groups().items()},
         )
         for closed in self._closed.values():
             response.replicas.append(closed.status)
             if closed.status.HasField("age_ms"):
                 response.replicas[-1].age_ms += int(1000 * (now - closed.at)) + 1
         return response
+
+    def _newest_groups(self) -> held_groups.ByNamespace:
+        replicas = self._core.local_replicas.replicas
+        running = (held_groups.held_by(each, self._driver.groups[group]) for group, each in replicas.items())
+        closed = (each.groups for each in self._closed.values())
+        return held_groups.newest([self._core.groups.all(), *running, *closed])
 
     # ---- steps -----------------------------------------------------------------------------------------
 
@@ -199,6 +210,8 @@ class Survivor:
         The returned survey is empty unless the step is a query or closes groups. Raises HoldfastError or
         OSError.
         """
+        if step.groups_of:
+            return pb.RecoverySurvey(groups=self._newest_groups().get(step.groups_of, NO_GROUPS).message())
         if not step.kind:
             return self.survey()
         async with self._lock:
@@ -274,7 +287,8 @@ class Survivor:
             replica, now = replicas.replicas[group], self._driver.clock.monotonic()
             status, applied = describe_replica(replica, self._driver), replica.group.applied_index
             status.closed = True
-            self._closed[group] = _Closed(replica, replicas.close(group), status, now, applied)
+            groups = held_groups.held_by(replica, self._driver.groups[group])
+            self._closed[group] = _Closed(replica, replicas.close(group), status, now, applied, groups)
         self._lost_changed()
 
     async def _own_snapshots(self) -> None:
@@ -375,15 +389,13 @@ def describe_replica(replica: LocalReplica, driver: Driver) -> pb.SurvivingRepli
         last_index=group.journal.last_index,
         stopped=group.stopped,
     )
-    rest = () if group.stopped else group.entries_after(group.applied_index)
     try:
         if isinstance(replica, PlacementReplica):
-            state = PlacementState()
-            replica.state.copy_into(state)
-            for index, term, data in rest:
-                state.apply_entry(data, (index, term))
+            state = held_groups.whole_placement(replica, group)
+            state.groups = {}
             status.chunks.extend(state.freeze().chunks() if state.epoch else ())
             return status
+        rest = () if group.stopped else group.entries_after(group.applied_index)
         entries = [decode_entry(data) for _, _, data in rest if data[0] in (SEAL, SET_POLICY)]
     except UnknownEntryError as exc:
         status.stopped = f"its log has an entry that cannot be applied: {exc}"

@@ -61,7 +61,9 @@ _FOR_MONITORS: Final = frozenset((
 ))  # fmt: skip
 _FOR_BACKUPS: Final = frozenset(("Backup/GetCatalog", "Backup/ReadShard", "Backup/RecordBackup"))
 _FOR_NAMESPACE_ADMINS: Final = frozenset(("Placement/SetNamespace", "Placement/DeleteNamespace"))
-_OF_MIRROR_JOBS: Final = frozenset(("Mirrors/Apply", "Mirrors/Renew", "Mirrors/Status", "Mirrors/ReadAccess"))
+_OF_MIRROR_JOBS: Final = frozenset(
+    f"Mirrors/{name}" for name in ("Apply", "Renew", "Status", "ReadAccess", "ReadGroups")
+)
 _FOR_NAMESPACE_READERS: Final = frozenset(("Placement/GetNamespaceFigures", "Placement/GetReadSample"))
 _NOT_RECORDED: Final = _FOR_ANY_USER | _OF_MIRROR_JOBS | _FOR_MONITORS | _FOR_NAMESPACE_READERS | {
     "Access/GetAccess", "Access/ListUsers", "Access/ListRoles", "Access/ListTokens", "Access/ListRevocations",

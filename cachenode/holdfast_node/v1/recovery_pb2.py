@@ -12,12 +12,13 @@ from google.protobuf.internal import builder as _builder
 _sym_db = _symbol_database.Default()
 
 
+from holdfast.v1 import group_rules_pb2 as holdfast_dot_v1_dot_group__rules__pb2
 from holdfast.v1 import types_pb2 as holdfast_dot_v1_dot_types__pb2
 from holdfast_node.v1 import command_pb2 as holdfast__node_dot_v1_dot_command__pb2
 from holdfast_node.v1 import placement_pb2 as holdfast__node_dot_v1_dot_placement__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fholdfast_node/v1/recovery.proto\x12\x10holdfast_node.v1\x1a\x17holdfast/v1/types.proto\x1a\x1eholdfast_node/v1/command.proto\x1a holdfast_node/v1/placement.proto\"|\n\x0fRecoveryAttempt\x12\x0c\n\x04plan\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12\x0c\n\x04lost\x18\x03 \x03(\r\x12\x0e\n\x06\x63losed\x18\x04 \x03(\x04\x12\x10\n\x08\x66inished\x18\x05 \x01(\x08\x12\x16\n\x0elost_addresses\x18\x06 \x03(\t\"\xae\x02\n\x0cRecoveryStep\x12\x31\n\x04kind\x18\x01 \x01(\x0e\x32#.holdfast_node.v1.RecoveryStep.Kind\x12\x32\n\x07\x61ttempt\x18\x02 \x01(\x0b\x32!.holdfast_node.v1.RecoveryAttempt\x12!\n\x05shard\x18\x03 \x01(\x0b\x32\x12.holdfast.v1.Shard\x12\x0e\n\x06source\x18\x04 \x01(\x04\x12\x10\n\x08revision\x18\x05 \x01(\x04\x12\x10\n\x08metadata\x18\x06 \x01(\x0c\"`\n\x04Kind\x12\x14\n\x10KIND_UNSPECIFIED\x10\x00\x12\x0e\n\nKIND_CLOSE\x10\x01\x12\x0f\n\x0bKIND_SWITCH\x10\x02\x12\x10\n\x0cKIND_REBUILD\x10\x03\x12\x0f\n\x0bKIND_FINISH\x10\x04\"\xa5\x04\n\x0eRecoverySurvey\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x1b\n\x13\x63luster_incarnation\x18\x02 \x01(\x04\x12-\n\x04node\x18\x03 \x01(\x0b\x32\x1f.holdfast_node.v1.PlacementNode\x12\x11\n\tconnected\x18\x04 \x03(\r\x12\x10\n\x08metadata\x18\x05 \x01(\x0c\x12\x16\n\x0e\x61\x63\x63\x65ss_version\x18\x06 \x01(\x04\x12<\n\x06\x61\x63\x63\x65ss\x18\x07 \x03(\x0b\x32,.holdfast_node.v1.RecoverySurvey.AccessEntry\x12\x34\n\x08replicas\x18\x08 \x03(\x0b\x32\".holdfast_node.v1.SurvivingReplica\x12\x32\n\x07\x61ttempt\x18\t \x01(\x0b\x32!.holdfast_node.v1.RecoveryAttempt\x12\x42\n\tstrangers\x18\n \x03(\x0b\x32/.holdfast_node.v1.RecoverySurvey.StrangersEntry\x12\x12\n\nfree_bytes\x18\x0b \x01(\x04\x12\x15\n\rprogram_level\x18\x0c \x01(\r\x1a-\n\x0b\x41\x63\x63\x65ssEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x1a\x30\n\x0eStrangersEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xac\x02\n\x10SurvivingReplica\x12!\n\x05shard\x18\x01 \x01(\x0b\x32\x12.holdfast.v1.Shard\x12\x11\n\tlast_term\x18\x02 \x01(\x04\x12\x12\n\nlast_index\x18\x03 \x01(\x04\x12\x13\n\x06\x61ge_ms\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12)\n\x07targets\x18\x05 \x03(\x0b\x32\x18.holdfast_node.v1.Target\x12\x0e\n\x06\x63losed\x18\x06 \x01(\x08\x12\x0f\n\x07stopped\x18\x07 \x01(\t\x12\x10\n\x08revision\x18\x08 \x01(\x04\x12(\n\x06policy\x18\t \x01(\x0b\x32\x18.holdfast_node.v1.Policy\x12\x0e\n\x06\x63hunks\x18\n \x03(\x0c\x12\x16\n\x0esnapshot_bytes\x18\x0b \x01(\x04\x42\t\n\x07_age_msb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fholdfast_node/v1/recovery.proto\x12\x10holdfast_node.v1\x1a\x1dholdfast/v1/group_rules.proto\x1a\x17holdfast/v1/types.proto\x1a\x1eholdfast_node/v1/command.proto\x1a holdfast_node/v1/placement.proto\"|\n\x0fRecoveryAttempt\x12\x0c\n\x04plan\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12\x0c\n\x04lost\x18\x03 \x03(\r\x12\x0e\n\x06\x63losed\x18\x04 \x03(\x04\x12\x10\n\x08\x66inished\x18\x05 \x01(\x08\x12\x16\n\x0elost_addresses\x18\x06 \x03(\t\"\xc1\x02\n\x0cRecoveryStep\x12\x31\n\x04kind\x18\x01 \x01(\x0e\x32#.holdfast_node.v1.RecoveryStep.Kind\x12\x32\n\x07\x61ttempt\x18\x02 \x01(\x0b\x32!.holdfast_node.v1.RecoveryAttempt\x12!\n\x05shard\x18\x03 \x01(\x0b\x32\x12.holdfast.v1.Shard\x12\x0e\n\x06source\x18\x04 \x01(\x04\x12\x10\n\x08revision\x18\x05 \x01(\x04\x12\x10\n\x08metadata\x18\x06 \x01(\x0c\x12\x11\n\tgroups_of\x18\x07 \x01(\t\"`\n\x04Kind\x12\x14\n\x10KIND_UNSPECIFIED\x10\x00\x12\x0e\n\nKIND_CLOSE\x10\x01\x12\x0f\n\x0bKIND_SWITCH\x10\x02\x12\x10\n\x0cKIND_REBUILD\x10\x03\x12\x0f\n\x0bKIND_FINISH\x10\x04\"\xd7\x05\n\x0eRecoverySurvey\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x1b\n\x13\x63luster_incarnation\x18\x02 \x01(\x04\x12-\n\x04node\x18\x03 \x01(\x0b\x32\x1f.holdfast_node.v1.PlacementNode\x12\x11\n\tconnected\x18\x04 \x03(\r\x12\x10\n\x08metadata\x18\x05 \x01(\x0c\x12\x16\n\x0e\x61\x63\x63\x65ss_version\x18\x06 \x01(\x04\x12<\n\x06\x61\x63\x63\x65ss\x18\x07 \x03(\x0b\x32,.holdfast_node.v1.RecoverySurvey.AccessEntry\x12\x34\n\x08replicas\x18\x08 \x03(\x0b\x32\".holdfast_node.v1.SurvivingReplica\x12\x32\n\x07\x61ttempt\x18\t \x01(\x0b\x32!.holdfast_node.v1.RecoveryAttempt\x12\x42\n\tstrangers\x18\n \x03(\x0b\x32/.holdfast_node.v1.RecoverySurvey.StrangersEntry\x12\x12\n\nfree_bytes\x18\x0b \x01(\x04\x12\x15\n\rprogram_level\x18\x0c \x01(\r\x12O\n\x10groups_revisions\x18\r \x03(\x0b\x32\x35.holdfast_node.v1.RecoverySurvey.GroupsRevisionsEntry\x12\'\n\x06groups\x18\x0e \x01(\x0b\x32\x17.holdfast.v1.GroupRules\x1a-\n\x0b\x41\x63\x63\x65ssEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x1a\x30\n\x0eStrangersEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x36\n\x14GroupsRevisionsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\xac\x02\n\x10SurvivingReplica\x12!\n\x05shard\x18\x01 \x01(\x0b\x32\x12.holdfast.v1.Shard\x12\x11\n\tlast_term\x18\x02 \x01(\x04\x12\x12\n\nlast_index\x18\x03 \x01(\x04\x12\x13\n\x06\x61ge_ms\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12)\n\x07targets\x18\x05 \x03(\x0b\x32\x18.holdfast_node.v1.Target\x12\x0e\n\x06\x63losed\x18\x06 \x01(\x08\x12\x0f\n\x07stopped\x18\x07 \x01(\t\x12\x10\n\x08revision\x18\x08 \x01(\x04\x12(\n\x06policy\x18\t \x01(\x0b\x32\x18.holdfast_node.v1.Policy\x12\x0e\n\x06\x63hunks\x18\n \x03(\x0c\x12\x16\n\x0esnapshot_bytes\x18\x0b \x01(\x04\x42\t\n\x07_age_msb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -28,18 +29,22 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_RECOVERYSURVEY_ACCESSENTRY']._serialized_options = b'8\001'
   _globals['_RECOVERYSURVEY_STRANGERSENTRY']._loaded_options = None
   _globals['_RECOVERYSURVEY_STRANGERSENTRY']._serialized_options = b'8\001'
-  _globals['_RECOVERYATTEMPT']._serialized_start=144
-  _globals['_RECOVERYATTEMPT']._serialized_end=268
-  _globals['_RECOVERYSTEP']._serialized_start=271
-  _globals['_RECOVERYSTEP']._serialized_end=573
-  _globals['_RECOVERYSTEP_KIND']._serialized_start=477
-  _globals['_RECOVERYSTEP_KIND']._serialized_end=573
-  _globals['_RECOVERYSURVEY']._serialized_start=576
-  _globals['_RECOVERYSURVEY']._serialized_end=1125
-  _globals['_RECOVERYSURVEY_ACCESSENTRY']._serialized_start=1030
-  _globals['_RECOVERYSURVEY_ACCESSENTRY']._serialized_end=1075
-  _globals['_RECOVERYSURVEY_STRANGERSENTRY']._serialized_start=1077
-  _globals['_RECOVERYSURVEY_STRANGERSENTRY']._serialized_end=1125
-  _globals['_SURVIVINGREPLICA']._serialized_start=1128
-  _globals['_SURVIVINGREPLICA']._serialized_end=1428
+  _globals['_RECOVERYSURVEY_GROUPSREVISIONSENTRY']._loaded_options = None
+  _globals['_RECOVERYSURVEY_GROUPSREVISIONSENTRY']._serialized_options = b'8\001'
+  _globals['_RECOVERYATTEMPT']._serialized_start=175
+  _globals['_RECOVERYATTEMPT']._serialized_end=299
+  _globals['_RECOVERYSTEP']._serialized_start=302
+  _globals['_RECOVERYSTEP']._serialized_end=623
+  _globals['_RECOVERYSTEP_KIND']._serialized_start=527
+  _globals['_RECOVERYSTEP_KIND']._serialized_end=623
+  _globals['_RECOVERYSURVEY']._serialized_start=626
+  _globals['_RECOVERYSURVEY']._serialized_end=1353
+  _globals['_RECOVERYSURVEY_ACCESSENTRY']._serialized_start=1202
+  _globals['_RECOVERYSURVEY_ACCESSENTRY']._serialized_end=1247
+  _globals['_RECOVERYSURVEY_STRANGERSENTRY']._serialized_start=1249
+  _globals['_RECOVERYSURVEY_STRANGERSENTRY']._serialized_end=1297
+  _globals['_RECOVERYSURVEY_GROUPSREVISIONSENTRY']._serialized_start=1299
+  _globals['_RECOVERYSURVEY_GROUPSREVISIONSENTRY']._serialized_end=1353
+  _globals['_SURVIVINGREPLICA']._serialized_start=1356
+  _globals['_SURVIVINGREPLICA']._serialized_end=1656
 # @@protoc_insertion_point(module_scope)

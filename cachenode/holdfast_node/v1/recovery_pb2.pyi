@@ -8,6 +8,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from holdfast.v1 import group_rules_pb2 as _group_rules_pb2
 from holdfast.v1 import types_pb2 as _types_pb2
 from holdfast_node.v1 import command_pb2 as _command_pb2
 from holdfast_node.v1 import placement_pb2 as _placement_pb2
@@ -103,11 +104,14 @@ class RecoveryStep(_message.Message):
     SOURCE_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     METADATA_FIELD_NUMBER: _builtins.int
+    GROUPS_OF_FIELD_NUMBER: _builtins.int
     kind: Global___RecoveryStep.Kind.ValueType
     source: _builtins.int
     revision: _builtins.int
     metadata: _builtins.bytes
     """FINISH: the new ClusterMetadata, as node_messages.proto frames it."""
+    groups_of: _builtins.str
+    """Without a kind: asks for nothing but the groups of devices of this namespace."""
     @_builtins.property
     def attempt(self) -> Global___RecoveryAttempt: ...
     @_builtins.property
@@ -123,10 +127,11 @@ class RecoveryStep(_message.Message):
         source: _builtins.int = ...,
         revision: _builtins.int = ...,
         metadata: _builtins.bytes = ...,
+        groups_of: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "shard", b"shard"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "kind", b"kind", "metadata", b"metadata", "revision", b"revision", "shard", b"shard", "source", b"source"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "groups_of", b"groups_of", "kind", b"kind", "metadata", b"metadata", "revision", b"revision", "shard", b"shard", "source", b"source"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -178,6 +183,26 @@ class RecoverySurvey(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class GroupsRevisionsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     CLUSTER_INCARNATION_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
@@ -190,6 +215,8 @@ class RecoverySurvey(_message.Message):
     STRANGERS_FIELD_NUMBER: _builtins.int
     FREE_BYTES_FIELD_NUMBER: _builtins.int
     PROGRAM_LEVEL_FIELD_NUMBER: _builtins.int
+    GROUPS_REVISIONS_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     cluster_incarnation: _builtins.int
     metadata: _builtins.bytes
@@ -220,6 +247,14 @@ class RecoverySurvey(_message.Message):
     def strangers(self) -> _containers.ScalarMap[_builtins.int, _builtins.str]:
         """Addresses of nodes that have contacted it, and that it does not know. They may have joined while it was down."""
 
+    @_builtins.property
+    def groups_revisions(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """By namespace, the revision of the newest groups of devices that it has anywhere."""
+
+    @_builtins.property
+    def groups(self) -> _group_rules_pb2.GroupRules:
+        """Only in the answer to `groups_of`."""
+
     def __init__(
         self,
         *,
@@ -235,10 +270,12 @@ class RecoverySurvey(_message.Message):
         strangers: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
         free_bytes: _builtins.int = ...,
         program_level: _builtins.int = ...,
+        groups_revisions: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        groups: _group_rules_pb2.GroupRules | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "node", b"node"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "groups", b"groups", "node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "access_version", b"access_version", "attempt", b"attempt", "cluster_id", b"cluster_id", "cluster_incarnation", b"cluster_incarnation", "connected", b"connected", "free_bytes", b"free_bytes", "metadata", b"metadata", "node", b"node", "program_level", b"program_level", "replicas", b"replicas", "strangers", b"strangers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "access_version", b"access_version", "attempt", b"attempt", "cluster_id", b"cluster_id", "cluster_incarnation", b"cluster_incarnation", "connected", b"connected", "free_bytes", b"free_bytes", "groups", b"groups", "groups_revisions", b"groups_revisions", "metadata", b"metadata", "node", b"node", "program_level", b"program_level", "replicas", b"replicas", "strangers", b"strangers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -284,7 +321,7 @@ class SurvivingReplica(_message.Message):
     def policy(self) -> _command_pb2.Policy: ...
     @_builtins.property
     def chunks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """Of the placement group: the snapshot of its state after the whole log."""
+        """Of the placement group: the snapshot of its state after the whole log, without the groups of devices."""
 
     def __init__(
         self,

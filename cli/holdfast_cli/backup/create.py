@@ -18,6 +18,7 @@ from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Replica, Shard
 from holdfast.v1 import backup_pb2 as pb
+from holdfast.v1.group_rules_pb2 import GroupRules
 from holdfast.v1.types_pb2 import Mirror
 from holdfast_node.backup.users import record_absent
 
@@ -62,6 +63,7 @@ async def create(
             tuple(warnings),
             imaging.ahead_ms,
             skipped,
+            imaging.groups,
         )
         verify(folder, manifest)
         folder.finish(manifest)
@@ -135,6 +137,7 @@ class _Imaging:
     ) -> None:  # fmt: skip
         self.image_warnings: dict[Image, str] = {}  # a warning for each salvaged image
         self.ahead_ms: dict[int, int] = {}
+        self.groups: dict[str, GroupRules] = {}  # the newest that any image of a namespace has
         self._admin = admin
         self._sources = sources
         self._folder = folder
@@ -208,6 +211,8 @@ class _Imaging:
         new = set(known.first_groups).difference(self._known.first_groups)
         created_again = {shard.namespace for shard in shards.shards if shard.group in new}
         self._images = [image for image in self._images if image.namespace not in created_again]
+        kept = {space.name for space in spaces} - created_again
+        self.groups = {name: groups for name, groups in self.groups.items() if name in kept}
         gaps = [
             (s.name, keys)
             for s in spaces
@@ -232,6 +237,7 @@ class _Imaging:
     async def _image(self, shard: Shard, replica: Replica) -> Image:
         address, or_stale = replica.address, self._sources.salvage
         request = pb.ReadShardRequest(group=shard.group, load_percent=self._load_percent, or_stale=or_stale)
+        request.groups_revision = self.groups.get(shard.namespace, GroupRules()).revision
         before, keys = sum(image.keys for image in self._images), 0
         total = sum(space.keys for space in self._known.catalog.namespaces)
         async with contextlib.aclosing(self._admin.at(address).read_shard(request)) as pages:
@@ -245,6 +251,8 @@ class _Imaging:
             raise error(Reason.STOPPED, f"the node at {address} has not sent all of shard {shard.group}")
         image = _described(shard, head, writer)
         self._memory_bytes[image] = head.memory_bytes
+        if head.HasField("groups"):
+            self.groups[shard.namespace] = head.groups
         if head.ahead_ms:
             self.ahead_ms[shard.group] = head.ahead_ms
         if head.stale:

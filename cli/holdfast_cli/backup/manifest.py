@@ -14,8 +14,10 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from google.protobuf import json_format
+from google.protobuf.message import DecodeError
 from holdfast.keys import KeyRange
 from holdfast.v1 import backup_pb2 as pb
+from holdfast.v1.group_rules_pb2 import GroupRules
 
 from holdfast_cli.backup.encryption import Key, NotAuthenticError
 
@@ -119,6 +121,7 @@ class Manifest(NamedTuple):
         warnings: Messages for the operator, such as about data that no majority confirmed.
         ahead_ms: How far the clock of a shard was ahead of its node's, by group, if it was.
         skipped: The namespaces that the backup lacks because their restore was unfinished.
+        groups: The groups of devices, by namespace. It lacks the namespaces of releases without groups.
     """
 
     created_ms: int
@@ -129,6 +132,7 @@ class Manifest(NamedTuple):
     warnings: tuple[str, ...] = ()
     ahead_ms: Mapping[int, int] = MappingProxyType({})
     skipped: tuple[str, ...] = ()
+    groups: Mapping[str, GroupRules] = MappingProxyType({})
 
     @property
     def namespaces(self) -> list[str]:
@@ -158,6 +162,7 @@ class Manifest(NamedTuple):
             "format": PLAIN_FORMAT,
             "ahead_ms": {str(group): ahead_ms for group, ahead_ms in self.ahead_ms.items()},
             "catalog": json_format.MessageToDict(self.catalog, preserving_proto_field_name=True),
+            "groups": {name: _encoded(groups) for name, groups in self.groups.items()},
             "images": [i._asdict() | {"start": i.start.hex(), "end": i.end.hex()} for i in self.images],
         }
         if key is not None:
@@ -197,7 +202,17 @@ class Manifest(NamedTuple):
             warnings=tuple(map(str, document.get("warnings", ()))),
             ahead_ms={int(group): int(ms) for group, ms in dict(document.get("ahead_ms", {})).items()},
             skipped=tuple(map(str, document.get("skipped", ()))),
+            groups={name: _groups_of(text) for name, text in dict(document.get("groups", {})).items()},
         )
+
+
+def _encoded(groups: GroupRules) -> str:
+    """Indented JSON would be several times as large, and would show secrets at a glance."""
+    return base64.b64encode(groups.SerializeToString()).decode()
+
+
+def _groups_of(text: str) -> GroupRules:
+    return GroupRules.FromString(base64.b64decode(text))
 
 
 @contextlib.contextmanager
@@ -206,7 +221,7 @@ def _parsing() -> Iterator[None]:
         yield
     except NotAuthenticError:
         raise ValueError("was changed by someone without its key") from None
-    except (ValueError, KeyError, TypeError, RecursionError, json_format.ParseError):
+    except (ValueError, KeyError, TypeError, RecursionError, json_format.ParseError, DecodeError):
         raise ValueError("is truncated, damaged, or does not belong to a Holdfast backup") from None
 
 

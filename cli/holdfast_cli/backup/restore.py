@@ -31,7 +31,10 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.v1 import access_pb2, placement_pb2
 from holdfast.v1 import backup_pb2 as pb
+from holdfast.v1.group_rules_pb2 import GroupRules
+from holdfast.v1.mirrors_pb2 import MirrorsReadGroupsRequest
 from holdfast_node.backup.refusals import check_covers, not_empty
+from holdfast_node.feature_levels import SAFE_DEFAULTS_LEVEL
 
 from holdfast_cli.backup import expiry, jobs, memory, permissions, settings
 from holdfast_cli.backup.manifest import Manifest, image_ranges
@@ -136,7 +139,7 @@ async def restore(
     _check_no_consumers(names.values(), known)
     steps = _Steps(admin, known, restarts_ttls=restart_ttls)
     await steps.check_empty(set(names.values()) - {JOBS_NAMESPACE})
-    notes += _settle_settings(work, known, is_all=is_all)
+    notes += _settle_settings(work, known, is_all=is_all) + await _replaced_groups(admin, work, known)
     if names.get(JOBS_NAMESPACE) == JOBS_NAMESPACE:
         paths, more = jobs.of_other_namespaces(work.records(JOBS_NAMESPACE), names, saved, known.catalog)
         work, notes = work._replace(jobs_left_out=paths), notes + more
@@ -218,6 +221,19 @@ def _settle_settings(work: _Work, known: pb.GetCatalogResponse, *, is_all: bool)
                 f"namespace {name} keeps changes for {', '.join(each.name for each in saved.consumers)} from"
                 " now on. Resume these consumers or their jobs, or drop them, or their queues fill up"
             )
+    return notes
+
+
+async def _replaced_groups(admin: Connection, work: _Work, known: pb.GetCatalogResponse) -> list[str]:
+    """Returns notes on the groups of existing namespaces that the restore changes or deletes."""
+    if known.restore.whole_cluster or known.catalog.feature_level < SAFE_DEFAULTS_LEVEL:
+        return []
+    notes, existing = [], {each.name for each in known.catalog.namespaces} - {*known.restore.staged}
+    for saved, name in work.names.items():
+        if name in existing:
+            request = MirrorsReadGroupsRequest(namespace=name)
+            own = await call_idempotent(admin, Admin.mirrors_read_groups, request)
+            notes += settings.of_groups(name, work.manifest.groups.get(saved, GroupRules()), own.groups)
     return notes
 
 
@@ -350,8 +366,8 @@ class _Steps:
         request = pb.BeginRestoreRequest(id=self._id, namespaces=names, access_enabled=access_enabled)
         return (await call_idempotent(self._admin, Admin.begin_restore, request)).restore
 
-    async def stage(self, namespace: placement_pb2.Namespace, cuts: list[bytes], sizes: list[int]) -> None:
-        request = pb.StageNamespaceRequest(id=self._id, namespace=namespace, cuts=cuts, shard_bytes=sizes)
+    async def stage(self, request: pb.StageNamespaceRequest) -> None:
+        request.id = self._id
         staged = await call_idempotent(self._admin, Admin.stage_namespace, request)
         if staged.explanation:
             note(staged.explanation)
@@ -361,9 +377,10 @@ class _Steps:
     async def empty_staged(self) -> None:
         """Deletes the keys that the restore has written. Their namespaces stay closed."""
         known = await _catalog(self._admin)
+        no_groups = GroupRules(is_adopted=known.catalog.feature_level >= SAFE_DEFAULTS_LEVEL)
         for namespace in known.catalog.namespaces:
             if namespace.name in known.restore.staged:
-                await self.stage(namespace, [], [])
+                await self.stage(pb.StageNamespaceRequest(namespace=namespace, groups=no_groups))
 
     async def end(self, request: pb.EndRestoreRequest) -> None:
         request.id = self._id
@@ -394,10 +411,14 @@ class _Steps:
     async def _fill(self, work: _Work, saved: placement_pb2.Namespace, show: Show) -> None:
         """Replaces a namespace with the backup's copy. Its shards have the same ranges, so the keys fit."""
         manifest, name = work.manifest, work.names[saved.name]
-        namespace = placement_pb2.Namespace()
-        namespace.CopyFrom(saved)
-        namespace.name = name
-        await self.stage(namespace, _cuts(manifest, saved.name), memory.of_shards(manifest, saved))
+        request = pb.StageNamespaceRequest(
+            namespace=saved,
+            cuts=_cuts(manifest, saved.name),
+            shard_bytes=memory.of_shards(manifest, saved),
+            groups=manifest.groups.get(saved.name),
+        )
+        request.namespace.name = name
+        await self.stage(request)
         revision = max(
             time.time_ns() // 1000, *(image.revision + REVISIONS_AFTER_BACKUP for image in manifest.images)
         )

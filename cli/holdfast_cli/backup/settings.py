@@ -13,8 +13,10 @@ from typing import Any, Final
 
 from google.protobuf import text_format
 from google.protobuf.message import Message
+from holdfast._shared.documents.groups import GroupRule, Groups
 from holdfast.errors import Reason, error
 from holdfast.v1 import backup_pb2 as pb
+from holdfast.v1.group_rules_pb2 import GroupRules
 from holdfast.v1.placement_pb2 import Namespace, Planning
 from holdfast.v1.types_pb2 import Mirror
 from holdfast_node.cache.keyspace.record import counted_bytes
@@ -23,7 +25,7 @@ from holdfast_node.feature_levels import SAFE_DEFAULTS_LEVEL
 from holdfast_node.placement import cluster
 
 from holdfast_cli.namespace.settings import eviction_name, limit_texts, with_defaults
-from holdfast_cli.output import count_text, size_text
+from holdfast_cli.output import count_text, size_text, some_text
 
 NO_SETTINGS: Final = (
     "name", "home", "shards", "keys", "bytes", "memory_bytes", "uncounted_shards", "device_rules.is_adopted",
@@ -87,6 +89,22 @@ def replaced(saved: Namespace, target: Namespace) -> list[str]:
         _TEXTS[path](after) if path in _TEXTS else _text(path, new[path]) for path in changed
     )
     return [f"namespace {target.name} gets from the backup: {', '.join(texts)}"] if texts else []
+
+
+def of_groups(name: str, saved: GroupRules, own: GroupRules) -> list[str]:
+    """Returns notes on the target's groups that the backup lacks, or has with other values."""
+    restored = {rule.name: _effect(rule) for rule in Groups.of(saved).live}
+    present = Groups.of(own).live
+    lost = [rule.name for rule in present if rule.name not in restored]
+    changed = [rule.name for rule in present if restored.get(rule.name) not in (None, _effect(rule))]
+    notes = [f"namespace {name} loses groups that the backup lacks: {some_text(lost)}"] * bool(lost)
+    return notes + [f"namespace {name} gets the backup's version of groups: {some_text(changed)}"] * bool(
+        changed
+    )
+
+
+def _effect(rule: GroupRule) -> object:
+    return rule.selection, rule.present_priority, rule.present_values
 
 
 def of_planner(saved: pb.Catalog, present: pb.Catalog, *, is_restored: bool) -> list[str]:

@@ -188,6 +188,11 @@ class Folder:
         with contextlib.suppress(CommandError):  # a store may forbid deleting
             self._remove(set(self._names()) - needed)
         path, data = f"{self._path}/{MANIFEST}", manifest.encode(self.key)
+        if len(data) > MANIFEST_BYTES_MAX:
+            raise CommandError(
+                f"the settings, users and groups take {len(data)} bytes, at most {MANIFEST_BYTES_MAX} are"
+                " allowed: back up some namespaces at a time, with -n"
+            )
         with _using(self.shown):
             if not self._is_local:
                 self._fs.pipe_file(path, data)

@@ -407,9 +407,11 @@ type ReadShardRequest struct {
 	// The percentage of its time that the node may spend on this call, 1..100. Default: 20.
 	LoadPercent uint32 `protobuf:"varint,2,opt,name=load_percent,json=loadPercent,proto3" json:"load_percent,omitempty"`
 	// If true, a replica that has no quorum sends what it has instead of refusing.
-	OrStale       bool `protobuf:"varint,3,opt,name=or_stale,json=orStale,proto3" json:"or_stale,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	OrStale bool `protobuf:"varint,3,opt,name=or_stale,json=orStale,proto3" json:"or_stale,omitempty"`
+	// The highest GroupRules.revision that you have of this namespace, or 0.
+	GroupsRevision uint64 `protobuf:"varint,4,opt,name=groups_revision,json=groupsRevision,proto3" json:"groups_revision,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ReadShardRequest) Reset() {
@@ -463,6 +465,13 @@ func (x *ReadShardRequest) GetOrStale() bool {
 	return false
 }
 
+func (x *ReadShardRequest) GetGroupsRevision() uint64 {
+	if x != nil {
+		return x.GroupsRevision
+	}
+	return 0
+}
+
 type ReadShardResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The first response has no `records`. It gives the shard, the log index, the shard's revision and time at that index,
@@ -479,7 +488,10 @@ type ReadShardResponse struct {
 	// In the first response: the memory that the keys take on this node.
 	MemoryBytes *uint64 `protobuf:"varint,8,opt,name=memory_bytes,json=memoryBytes,proto3,oneof" json:"memory_bytes,omitempty"`
 	// In the first response: how far `stamp_ms` is ahead of this node's clock, in ms.
-	AheadMs       uint64 `protobuf:"varint,9,opt,name=ahead_ms,json=aheadMs,proto3" json:"ahead_ms,omitempty"`
+	AheadMs uint64 `protobuf:"varint,9,opt,name=ahead_ms,json=aheadMs,proto3" json:"ahead_ms,omitempty"`
+	// In the first response: the groups of devices that the shard has at `index`, if they are newer than `groups_revision`.
+	// Keep the newest of each namespace, which no document of the backup is ahead of.
+	Groups        *GroupRules `protobuf:"bytes,10,opt,name=groups,proto3" json:"groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -575,6 +587,13 @@ func (x *ReadShardResponse) GetAheadMs() uint64 {
 		return x.AheadMs
 	}
 	return 0
+}
+
+func (x *ReadShardResponse) GetGroups() *GroupRules {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
 }
 
 type RecordBackupRequest struct {
@@ -771,7 +790,9 @@ type StageNamespaceRequest struct {
 	// The places at which the namespace is split into shards.
 	Cuts [][]byte `protobuf:"bytes,3,rep,name=cuts,proto3" json:"cuts,omitempty"`
 	// Optional: the memory that a replica of each shard is expected to take, so that the nodes fill up evenly.
-	ShardBytes    []uint64 `protobuf:"varint,4,rep,packed,name=shard_bytes,json=shardBytes,proto3" json:"shard_bytes,omitempty"`
+	ShardBytes []uint64 `protobuf:"varint,4,rep,packed,name=shard_bytes,json=shardBytes,proto3" json:"shard_bytes,omitempty"`
+	// The namespace's groups of devices, from ReadShard. If absent, its standing rollouts become groups after EndRestore.
+	Groups        *GroupRules `protobuf:"bytes,5,opt,name=groups,proto3" json:"groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -830,6 +851,13 @@ func (x *StageNamespaceRequest) GetCuts() [][]byte {
 func (x *StageNamespaceRequest) GetShardBytes() []uint64 {
 	if x != nil {
 		return x.ShardBytes
+	}
+	return nil
+}
+
+func (x *StageNamespaceRequest) GetGroups() *GroupRules {
+	if x != nil {
+		return x.Groups
 	}
 	return nil
 }
@@ -1154,7 +1182,7 @@ var File_holdfast_v1_backup_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x18holdfast/v1/backup.proto\x12\vholdfast.v1\x1a\x17holdfast/v1/cache.proto\x1a\x1bholdfast/v1/placement.proto\x1a\x17holdfast/v1/types.proto\"\xf6\x02\n" +
+	"\x18holdfast/v1/backup.proto\x12\vholdfast.v1\x1a\x17holdfast/v1/cache.proto\x1a\x1dholdfast/v1/group_rules.proto\x1a\x1bholdfast/v1/placement.proto\x1a\x17holdfast/v1/types.proto\"\xf6\x02\n" +
 	"\aCatalog\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12 \n" +
@@ -1189,11 +1217,12 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"\ffirst_groups\x18\x03 \x03(\x04R\vfirstGroups\x12.\n" +
 	"\arestore\x18\x04 \x01(\v2\x14.holdfast.v1.RestoreR\arestore\x12%\n" +
 	"\x0eaccess_version\x18\x05 \x01(\x04R\raccessVersion\x12\x15\n" +
-	"\x06now_ms\x18\x06 \x01(\x04R\x05nowMs\"f\n" +
+	"\x06now_ms\x18\x06 \x01(\x04R\x05nowMs\"\x8f\x01\n" +
 	"\x10ReadShardRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12!\n" +
 	"\fload_percent\x18\x02 \x01(\rR\vloadPercent\x12\x19\n" +
-	"\bor_stale\x18\x03 \x01(\bR\aorStale\"\xb8\x02\n" +
+	"\bor_stale\x18\x03 \x01(\bR\aorStale\x12'\n" +
+	"\x0fgroups_revision\x18\x04 \x01(\x04R\x0egroupsRevision\"\xe9\x02\n" +
 	"\x11ReadShardResponse\x12(\n" +
 	"\x05shard\x18\x01 \x01(\v2\x12.holdfast.v1.ShardR\x05shard\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x1a\n" +
@@ -1203,7 +1232,9 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"\arecords\x18\x06 \x01(\v2\x14.holdfast.v1.RecordsR\arecords\x12\x14\n" +
 	"\x05stale\x18\a \x01(\bR\x05stale\x12&\n" +
 	"\fmemory_bytes\x18\b \x01(\x04H\x00R\vmemoryBytes\x88\x01\x01\x12\x19\n" +
-	"\bahead_ms\x18\t \x01(\x04R\aaheadMsB\x0f\n" +
+	"\bahead_ms\x18\t \x01(\x04R\aaheadMs\x12/\n" +
+	"\x06groups\x18\n" +
+	" \x01(\v2\x17.holdfast.v1.GroupRulesR\x06groupsB\x0f\n" +
 	"\r_memory_bytes\"/\n" +
 	"\x13RecordBackupRequest\x12\x18\n" +
 	"\apartial\x18\x01 \x01(\bR\apartial\"\x16\n" +
@@ -1215,13 +1246,14 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"namespaces\x12%\n" +
 	"\x0eaccess_enabled\x18\x03 \x01(\bR\raccessEnabled\"F\n" +
 	"\x14BeginRestoreResponse\x12.\n" +
-	"\arestore\x18\x01 \x01(\v2\x14.holdfast.v1.RestoreR\arestore\"\x92\x01\n" +
+	"\arestore\x18\x01 \x01(\v2\x14.holdfast.v1.RestoreR\arestore\"\xc3\x01\n" +
 	"\x15StageNamespaceRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x124\n" +
 	"\tnamespace\x18\x02 \x01(\v2\x16.holdfast.v1.NamespaceR\tnamespace\x12\x12\n" +
 	"\x04cuts\x18\x03 \x03(\fR\x04cuts\x12\x1f\n" +
 	"\vshard_bytes\x18\x04 \x03(\x04R\n" +
-	"shardBytes\"P\n" +
+	"shardBytes\x12/\n" +
+	"\x06groups\x18\x05 \x01(\v2\x17.holdfast.v1.GroupRulesR\x06groups\"P\n" +
 	"\x16StageNamespaceResponse\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12 \n" +
 	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"\xdb\x01\n" +
@@ -1290,6 +1322,7 @@ var file_holdfast_v1_backup_proto_goTypes = []any{
 	(*Planning)(nil),               // 19: holdfast.v1.Planning
 	(*ShardMap)(nil),               // 20: holdfast.v1.ShardMap
 	(*Shard)(nil),                  // 21: holdfast.v1.Shard
+	(*GroupRules)(nil),             // 22: holdfast.v1.GroupRules
 }
 var file_holdfast_v1_backup_proto_depIdxs = []int32{
 	18, // 0: holdfast.v1.Catalog.namespaces:type_name -> holdfast.v1.Namespace
@@ -1300,29 +1333,31 @@ var file_holdfast_v1_backup_proto_depIdxs = []int32{
 	2,  // 5: holdfast.v1.GetCatalogResponse.restore:type_name -> holdfast.v1.Restore
 	21, // 6: holdfast.v1.ReadShardResponse.shard:type_name -> holdfast.v1.Shard
 	1,  // 7: holdfast.v1.ReadShardResponse.records:type_name -> holdfast.v1.Records
-	2,  // 8: holdfast.v1.BeginRestoreResponse.restore:type_name -> holdfast.v1.Restore
-	18, // 9: holdfast.v1.StageNamespaceRequest.namespace:type_name -> holdfast.v1.Namespace
-	1,  // 10: holdfast.v1.WriteRecordsRequest.records:type_name -> holdfast.v1.Records
-	0,  // 11: holdfast.v1.EndRestoreRequest.catalog:type_name -> holdfast.v1.Catalog
-	3,  // 12: holdfast.v1.Backup.GetCatalog:input_type -> holdfast.v1.GetCatalogRequest
-	5,  // 13: holdfast.v1.Backup.ReadShard:input_type -> holdfast.v1.ReadShardRequest
-	7,  // 14: holdfast.v1.Backup.RecordBackup:input_type -> holdfast.v1.RecordBackupRequest
-	9,  // 15: holdfast.v1.Backup.BeginRestore:input_type -> holdfast.v1.BeginRestoreRequest
-	11, // 16: holdfast.v1.Backup.StageNamespace:input_type -> holdfast.v1.StageNamespaceRequest
-	13, // 17: holdfast.v1.Backup.WriteRecords:input_type -> holdfast.v1.WriteRecordsRequest
-	15, // 18: holdfast.v1.Backup.EndRestore:input_type -> holdfast.v1.EndRestoreRequest
-	4,  // 19: holdfast.v1.Backup.GetCatalog:output_type -> holdfast.v1.GetCatalogResponse
-	6,  // 20: holdfast.v1.Backup.ReadShard:output_type -> holdfast.v1.ReadShardResponse
-	8,  // 21: holdfast.v1.Backup.RecordBackup:output_type -> holdfast.v1.RecordBackupResponse
-	10, // 22: holdfast.v1.Backup.BeginRestore:output_type -> holdfast.v1.BeginRestoreResponse
-	12, // 23: holdfast.v1.Backup.StageNamespace:output_type -> holdfast.v1.StageNamespaceResponse
-	14, // 24: holdfast.v1.Backup.WriteRecords:output_type -> holdfast.v1.WriteRecordsResponse
-	16, // 25: holdfast.v1.Backup.EndRestore:output_type -> holdfast.v1.EndRestoreResponse
-	19, // [19:26] is the sub-list for method output_type
-	12, // [12:19] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	22, // 8: holdfast.v1.ReadShardResponse.groups:type_name -> holdfast.v1.GroupRules
+	2,  // 9: holdfast.v1.BeginRestoreResponse.restore:type_name -> holdfast.v1.Restore
+	18, // 10: holdfast.v1.StageNamespaceRequest.namespace:type_name -> holdfast.v1.Namespace
+	22, // 11: holdfast.v1.StageNamespaceRequest.groups:type_name -> holdfast.v1.GroupRules
+	1,  // 12: holdfast.v1.WriteRecordsRequest.records:type_name -> holdfast.v1.Records
+	0,  // 13: holdfast.v1.EndRestoreRequest.catalog:type_name -> holdfast.v1.Catalog
+	3,  // 14: holdfast.v1.Backup.GetCatalog:input_type -> holdfast.v1.GetCatalogRequest
+	5,  // 15: holdfast.v1.Backup.ReadShard:input_type -> holdfast.v1.ReadShardRequest
+	7,  // 16: holdfast.v1.Backup.RecordBackup:input_type -> holdfast.v1.RecordBackupRequest
+	9,  // 17: holdfast.v1.Backup.BeginRestore:input_type -> holdfast.v1.BeginRestoreRequest
+	11, // 18: holdfast.v1.Backup.StageNamespace:input_type -> holdfast.v1.StageNamespaceRequest
+	13, // 19: holdfast.v1.Backup.WriteRecords:input_type -> holdfast.v1.WriteRecordsRequest
+	15, // 20: holdfast.v1.Backup.EndRestore:input_type -> holdfast.v1.EndRestoreRequest
+	4,  // 21: holdfast.v1.Backup.GetCatalog:output_type -> holdfast.v1.GetCatalogResponse
+	6,  // 22: holdfast.v1.Backup.ReadShard:output_type -> holdfast.v1.ReadShardResponse
+	8,  // 23: holdfast.v1.Backup.RecordBackup:output_type -> holdfast.v1.RecordBackupResponse
+	10, // 24: holdfast.v1.Backup.BeginRestore:output_type -> holdfast.v1.BeginRestoreResponse
+	12, // 25: holdfast.v1.Backup.StageNamespace:output_type -> holdfast.v1.StageNamespaceResponse
+	14, // 26: holdfast.v1.Backup.WriteRecords:output_type -> holdfast.v1.WriteRecordsResponse
+	16, // 27: holdfast.v1.Backup.EndRestore:output_type -> holdfast.v1.EndRestoreResponse
+	21, // [21:28] is the sub-list for method output_type
+	14, // [14:21] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_backup_proto_init() }
@@ -1331,6 +1366,7 @@ func file_holdfast_v1_backup_proto_init() {
 		return
 	}
 	file_holdfast_v1_cache_proto_init()
+	file_holdfast_v1_group_rules_proto_init()
 	file_holdfast_v1_placement_proto_init()
 	file_holdfast_v1_types_proto_init()
 	file_holdfast_v1_backup_proto_msgTypes[6].OneofWrappers = []any{}

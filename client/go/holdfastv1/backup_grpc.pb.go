@@ -36,7 +36,7 @@ const (
 //
 // Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN.
 type BackupClient interface {
-	// Returns everything that a backup stores other than the keys. You can call any node.
+	// Returns everything that a backup stores other than the keys and the groups of devices. You can call any node.
 	GetCatalog(ctx context.Context, in *GetCatalogRequest, opts ...grpc.CallOption) (*GetCatalogResponse, error)
 	// Streams all keys of a shard as of one log index, which includes every write acknowledged before the call. Call a
 	// node that has a replica of the shard.
@@ -163,7 +163,7 @@ func (c *backupClient) EndRestore(ctx context.Context, in *EndRestoreRequest, op
 //
 // Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN.
 type BackupServer interface {
-	// Returns everything that a backup stores other than the keys. You can call any node.
+	// Returns everything that a backup stores other than the keys and the groups of devices. You can call any node.
 	GetCatalog(context.Context, *GetCatalogRequest) (*GetCatalogResponse, error)
 	// Streams all keys of a shard as of one log index, which includes every write acknowledged before the call. Call a
 	// node that has a replica of the shard.

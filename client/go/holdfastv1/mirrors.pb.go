@@ -1007,11 +1007,227 @@ func (*MirrorsCopyAccessResponse) Descriptor() ([]byte, []int) {
 	return file_holdfast_v1_mirrors_proto_rawDescGZIP(), []int{15}
 }
 
+type MirrorsReadGroupsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// If true, the response has only the revision.
+	WithoutGroups bool `protobuf:"varint,2,opt,name=without_groups,json=withoutGroups,proto3" json:"without_groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorsReadGroupsRequest) Reset() {
+	*x = MirrorsReadGroupsRequest{}
+	mi := &file_holdfast_v1_mirrors_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorsReadGroupsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorsReadGroupsRequest) ProtoMessage() {}
+
+func (x *MirrorsReadGroupsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_mirrors_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorsReadGroupsRequest.ProtoReflect.Descriptor instead.
+func (*MirrorsReadGroupsRequest) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_mirrors_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *MirrorsReadGroupsRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *MirrorsReadGroupsRequest) GetWithoutGroups() bool {
+	if x != nil {
+		return x.WithoutGroups
+	}
+	return false
+}
+
+type MirrorsReadGroupsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// It changes whenever the groups do. The revisions of two clusters cannot be compared.
+	Revision      uint64      `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	Groups        *GroupRules `protobuf:"bytes,2,opt,name=groups,proto3" json:"groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorsReadGroupsResponse) Reset() {
+	*x = MirrorsReadGroupsResponse{}
+	mi := &file_holdfast_v1_mirrors_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorsReadGroupsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorsReadGroupsResponse) ProtoMessage() {}
+
+func (x *MirrorsReadGroupsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_mirrors_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorsReadGroupsResponse.ProtoReflect.Descriptor instead.
+func (*MirrorsReadGroupsResponse) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_mirrors_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *MirrorsReadGroupsResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *MirrorsReadGroupsResponse) GetGroups() *GroupRules {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+type MirrorsCopyGroupsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The `revision` that ReadGroups returned here, before you asked the source. If it has changed since, a call that would
+	// change something fails with CONDITION_FAILED and the field "if_revision".
+	IfRevision uint64 `protobuf:"varint,2,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"`
+	// The groups as the source returned them, at most 2 MB.
+	Groups        *GroupRules `protobuf:"bytes,3,opt,name=groups,proto3" json:"groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorsCopyGroupsRequest) Reset() {
+	*x = MirrorsCopyGroupsRequest{}
+	mi := &file_holdfast_v1_mirrors_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorsCopyGroupsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorsCopyGroupsRequest) ProtoMessage() {}
+
+func (x *MirrorsCopyGroupsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_mirrors_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorsCopyGroupsRequest.ProtoReflect.Descriptor instead.
+func (*MirrorsCopyGroupsRequest) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_mirrors_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *MirrorsCopyGroupsRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *MirrorsCopyGroupsRequest) GetIfRevision() uint64 {
+	if x != nil {
+		return x.IfRevision
+	}
+	return 0
+}
+
+func (x *MirrorsCopyGroupsRequest) GetGroups() *GroupRules {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+type MirrorsCopyGroupsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The revision that the groups have here.
+	Revision      uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorsCopyGroupsResponse) Reset() {
+	*x = MirrorsCopyGroupsResponse{}
+	mi := &file_holdfast_v1_mirrors_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorsCopyGroupsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorsCopyGroupsResponse) ProtoMessage() {}
+
+func (x *MirrorsCopyGroupsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_mirrors_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorsCopyGroupsResponse.ProtoReflect.Descriptor instead.
+func (*MirrorsCopyGroupsResponse) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_mirrors_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *MirrorsCopyGroupsResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 var File_holdfast_v1_mirrors_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_mirrors_proto_rawDesc = "" +
 	"\n" +
-	"\x19holdfast/v1/mirrors.proto\x12\vholdfast.v1\x1a\x18holdfast/v1/access.proto\x1a\x17holdfast/v1/cache.proto\x1a\x19holdfast/v1/changes.proto\x1a\x17holdfast/v1/types.proto\"\xa0\x02\n" +
+	"\x19holdfast/v1/mirrors.proto\x12\vholdfast.v1\x1a\x18holdfast/v1/access.proto\x1a\x17holdfast/v1/cache.proto\x1a\x19holdfast/v1/changes.proto\x1a\x1dholdfast/v1/group_rules.proto\x1a\x17holdfast/v1/types.proto\"\xa0\x02\n" +
 	"\x14MirrorsFollowRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04peer\x18\x02 \x01(\tR\x04peer\x12 \n" +
@@ -1078,7 +1294,20 @@ const file_holdfast_v1_mirrors_proto_rawDesc = "" +
 	"if_version\x18\x02 \x01(\x04R\tifVersion\x129\n" +
 	"\vrevocations\x18\x03 \x03(\v2\x17.holdfast.v1.RevocationR\vrevocations\x128\n" +
 	"\bsettings\x18\x04 \x01(\v2\x1c.holdfast.v1.NamespaceAccessR\bsettings\"\x1b\n" +
-	"\x19MirrorsCopyAccessResponse2\xb8\x05\n" +
+	"\x19MirrorsCopyAccessResponse\"_\n" +
+	"\x18MirrorsReadGroupsRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12%\n" +
+	"\x0ewithout_groups\x18\x02 \x01(\bR\rwithoutGroups\"h\n" +
+	"\x19MirrorsReadGroupsResponse\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x12/\n" +
+	"\x06groups\x18\x02 \x01(\v2\x17.holdfast.v1.GroupRulesR\x06groups\"\x8a\x01\n" +
+	"\x18MirrorsCopyGroupsRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1f\n" +
+	"\vif_revision\x18\x02 \x01(\x04R\n" +
+	"ifRevision\x12/\n" +
+	"\x06groups\x18\x03 \x01(\v2\x17.holdfast.v1.GroupRulesR\x06groups\"7\n" +
+	"\x19MirrorsCopyGroupsResponse\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision2\xf2\x06\n" +
 	"\aMirrors\x12O\n" +
 	"\x06Follow\x12!.holdfast.v1.MirrorsFollowRequest\x1a\".holdfast.v1.MirrorsFollowResponse\x12L\n" +
 	"\x05Apply\x12 .holdfast.v1.MirrorsApplyRequest\x1a!.holdfast.v1.MirrorsApplyResponse\x12O\n" +
@@ -1089,7 +1318,11 @@ const file_holdfast_v1_mirrors_proto_rawDesc = "" +
 	"\n" +
 	"ReadAccess\x12%.holdfast.v1.MirrorsReadAccessRequest\x1a&.holdfast.v1.MirrorsReadAccessResponse\x12[\n" +
 	"\n" +
-	"CopyAccess\x12%.holdfast.v1.MirrorsCopyAccessRequest\x1a&.holdfast.v1.MirrorsCopyAccessResponseB%\n" +
+	"CopyAccess\x12%.holdfast.v1.MirrorsCopyAccessRequest\x1a&.holdfast.v1.MirrorsCopyAccessResponse\x12[\n" +
+	"\n" +
+	"ReadGroups\x12%.holdfast.v1.MirrorsReadGroupsRequest\x1a&.holdfast.v1.MirrorsReadGroupsResponse\x12[\n" +
+	"\n" +
+	"CopyGroups\x12%.holdfast.v1.MirrorsCopyGroupsRequest\x1a&.holdfast.v1.MirrorsCopyGroupsResponseB%\n" +
 	"\vholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3"
 
 var (
@@ -1104,7 +1337,7 @@ func file_holdfast_v1_mirrors_proto_rawDescGZIP() []byte {
 	return file_holdfast_v1_mirrors_proto_rawDescData
 }
 
-var file_holdfast_v1_mirrors_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_holdfast_v1_mirrors_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_holdfast_v1_mirrors_proto_goTypes = []any{
 	(*MirrorsFollowRequest)(nil),        // 0: holdfast.v1.MirrorsFollowRequest
 	(*MirrorsFollowResponse)(nil),       // 1: holdfast.v1.MirrorsFollowResponse
@@ -1122,47 +1355,58 @@ var file_holdfast_v1_mirrors_proto_goTypes = []any{
 	(*MirrorsReadAccessResponse)(nil),   // 13: holdfast.v1.MirrorsReadAccessResponse
 	(*MirrorsCopyAccessRequest)(nil),    // 14: holdfast.v1.MirrorsCopyAccessRequest
 	(*MirrorsCopyAccessResponse)(nil),   // 15: holdfast.v1.MirrorsCopyAccessResponse
-	(*Mirror)(nil),                      // 16: holdfast.v1.Mirror
-	(*ChangesTakeResponse)(nil),         // 17: holdfast.v1.ChangesTakeResponse
-	(*Change)(nil),                      // 18: holdfast.v1.Change
-	(*MirrorRange)(nil),                 // 19: holdfast.v1.MirrorRange
-	(*Revocation)(nil),                  // 20: holdfast.v1.Revocation
-	(*NamespaceAccess)(nil),             // 21: holdfast.v1.NamespaceAccess
+	(*MirrorsReadGroupsRequest)(nil),    // 16: holdfast.v1.MirrorsReadGroupsRequest
+	(*MirrorsReadGroupsResponse)(nil),   // 17: holdfast.v1.MirrorsReadGroupsResponse
+	(*MirrorsCopyGroupsRequest)(nil),    // 18: holdfast.v1.MirrorsCopyGroupsRequest
+	(*MirrorsCopyGroupsResponse)(nil),   // 19: holdfast.v1.MirrorsCopyGroupsResponse
+	(*Mirror)(nil),                      // 20: holdfast.v1.Mirror
+	(*ChangesTakeResponse)(nil),         // 21: holdfast.v1.ChangesTakeResponse
+	(*Change)(nil),                      // 22: holdfast.v1.Change
+	(*MirrorRange)(nil),                 // 23: holdfast.v1.MirrorRange
+	(*Revocation)(nil),                  // 24: holdfast.v1.Revocation
+	(*NamespaceAccess)(nil),             // 25: holdfast.v1.NamespaceAccess
+	(*GroupRules)(nil),                  // 26: holdfast.v1.GroupRules
 }
 var file_holdfast_v1_mirrors_proto_depIdxs = []int32{
-	16, // 0: holdfast.v1.MirrorsFollowResponse.mirror:type_name -> holdfast.v1.Mirror
-	17, // 1: holdfast.v1.MirrorsApplyRequest.page:type_name -> holdfast.v1.ChangesTakeResponse
-	18, // 2: holdfast.v1.MirrorsApplyResponse.replaced:type_name -> holdfast.v1.Change
-	16, // 3: holdfast.v1.MirrorsStatusResponse.mirror:type_name -> holdfast.v1.Mirror
-	19, // 4: holdfast.v1.MirrorsStatusResponse.ranges:type_name -> holdfast.v1.MirrorRange
-	16, // 5: holdfast.v1.MirrorsPromoteResponse.mirror:type_name -> holdfast.v1.Mirror
-	19, // 6: holdfast.v1.MirrorsPromoteResponse.ranges:type_name -> holdfast.v1.MirrorRange
-	16, // 7: holdfast.v1.MirrorsSetSuccessorResponse.mirror:type_name -> holdfast.v1.Mirror
-	20, // 8: holdfast.v1.MirrorsReadAccessResponse.revocations:type_name -> holdfast.v1.Revocation
-	21, // 9: holdfast.v1.MirrorsReadAccessResponse.settings:type_name -> holdfast.v1.NamespaceAccess
-	20, // 10: holdfast.v1.MirrorsCopyAccessRequest.revocations:type_name -> holdfast.v1.Revocation
-	21, // 11: holdfast.v1.MirrorsCopyAccessRequest.settings:type_name -> holdfast.v1.NamespaceAccess
-	0,  // 12: holdfast.v1.Mirrors.Follow:input_type -> holdfast.v1.MirrorsFollowRequest
-	2,  // 13: holdfast.v1.Mirrors.Apply:input_type -> holdfast.v1.MirrorsApplyRequest
-	4,  // 14: holdfast.v1.Mirrors.Status:input_type -> holdfast.v1.MirrorsStatusRequest
-	6,  // 15: holdfast.v1.Mirrors.Promote:input_type -> holdfast.v1.MirrorsPromoteRequest
-	8,  // 16: holdfast.v1.Mirrors.SetSuccessor:input_type -> holdfast.v1.MirrorsSetSuccessorRequest
-	10, // 17: holdfast.v1.Mirrors.Renew:input_type -> holdfast.v1.MirrorsRenewRequest
-	12, // 18: holdfast.v1.Mirrors.ReadAccess:input_type -> holdfast.v1.MirrorsReadAccessRequest
-	14, // 19: holdfast.v1.Mirrors.CopyAccess:input_type -> holdfast.v1.MirrorsCopyAccessRequest
-	1,  // 20: holdfast.v1.Mirrors.Follow:output_type -> holdfast.v1.MirrorsFollowResponse
-	3,  // 21: holdfast.v1.Mirrors.Apply:output_type -> holdfast.v1.MirrorsApplyResponse
-	5,  // 22: holdfast.v1.Mirrors.Status:output_type -> holdfast.v1.MirrorsStatusResponse
-	7,  // 23: holdfast.v1.Mirrors.Promote:output_type -> holdfast.v1.MirrorsPromoteResponse
-	9,  // 24: holdfast.v1.Mirrors.SetSuccessor:output_type -> holdfast.v1.MirrorsSetSuccessorResponse
-	11, // 25: holdfast.v1.Mirrors.Renew:output_type -> holdfast.v1.MirrorsRenewResponse
-	13, // 26: holdfast.v1.Mirrors.ReadAccess:output_type -> holdfast.v1.MirrorsReadAccessResponse
-	15, // 27: holdfast.v1.Mirrors.CopyAccess:output_type -> holdfast.v1.MirrorsCopyAccessResponse
-	20, // [20:28] is the sub-list for method output_type
-	12, // [12:20] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	20, // 0: holdfast.v1.MirrorsFollowResponse.mirror:type_name -> holdfast.v1.Mirror
+	21, // 1: holdfast.v1.MirrorsApplyRequest.page:type_name -> holdfast.v1.ChangesTakeResponse
+	22, // 2: holdfast.v1.MirrorsApplyResponse.replaced:type_name -> holdfast.v1.Change
+	20, // 3: holdfast.v1.MirrorsStatusResponse.mirror:type_name -> holdfast.v1.Mirror
+	23, // 4: holdfast.v1.MirrorsStatusResponse.ranges:type_name -> holdfast.v1.MirrorRange
+	20, // 5: holdfast.v1.MirrorsPromoteResponse.mirror:type_name -> holdfast.v1.Mirror
+	23, // 6: holdfast.v1.MirrorsPromoteResponse.ranges:type_name -> holdfast.v1.MirrorRange
+	20, // 7: holdfast.v1.MirrorsSetSuccessorResponse.mirror:type_name -> holdfast.v1.Mirror
+	24, // 8: holdfast.v1.MirrorsReadAccessResponse.revocations:type_name -> holdfast.v1.Revocation
+	25, // 9: holdfast.v1.MirrorsReadAccessResponse.settings:type_name -> holdfast.v1.NamespaceAccess
+	24, // 10: holdfast.v1.MirrorsCopyAccessRequest.revocations:type_name -> holdfast.v1.Revocation
+	25, // 11: holdfast.v1.MirrorsCopyAccessRequest.settings:type_name -> holdfast.v1.NamespaceAccess
+	26, // 12: holdfast.v1.MirrorsReadGroupsResponse.groups:type_name -> holdfast.v1.GroupRules
+	26, // 13: holdfast.v1.MirrorsCopyGroupsRequest.groups:type_name -> holdfast.v1.GroupRules
+	0,  // 14: holdfast.v1.Mirrors.Follow:input_type -> holdfast.v1.MirrorsFollowRequest
+	2,  // 15: holdfast.v1.Mirrors.Apply:input_type -> holdfast.v1.MirrorsApplyRequest
+	4,  // 16: holdfast.v1.Mirrors.Status:input_type -> holdfast.v1.MirrorsStatusRequest
+	6,  // 17: holdfast.v1.Mirrors.Promote:input_type -> holdfast.v1.MirrorsPromoteRequest
+	8,  // 18: holdfast.v1.Mirrors.SetSuccessor:input_type -> holdfast.v1.MirrorsSetSuccessorRequest
+	10, // 19: holdfast.v1.Mirrors.Renew:input_type -> holdfast.v1.MirrorsRenewRequest
+	12, // 20: holdfast.v1.Mirrors.ReadAccess:input_type -> holdfast.v1.MirrorsReadAccessRequest
+	14, // 21: holdfast.v1.Mirrors.CopyAccess:input_type -> holdfast.v1.MirrorsCopyAccessRequest
+	16, // 22: holdfast.v1.Mirrors.ReadGroups:input_type -> holdfast.v1.MirrorsReadGroupsRequest
+	18, // 23: holdfast.v1.Mirrors.CopyGroups:input_type -> holdfast.v1.MirrorsCopyGroupsRequest
+	1,  // 24: holdfast.v1.Mirrors.Follow:output_type -> holdfast.v1.MirrorsFollowResponse
+	3,  // 25: holdfast.v1.Mirrors.Apply:output_type -> holdfast.v1.MirrorsApplyResponse
+	5,  // 26: holdfast.v1.Mirrors.Status:output_type -> holdfast.v1.MirrorsStatusResponse
+	7,  // 27: holdfast.v1.Mirrors.Promote:output_type -> holdfast.v1.MirrorsPromoteResponse
+	9,  // 28: holdfast.v1.Mirrors.SetSuccessor:output_type -> holdfast.v1.MirrorsSetSuccessorResponse
+	11, // 29: holdfast.v1.Mirrors.Renew:output_type -> holdfast.v1.MirrorsRenewResponse
+	13, // 30: holdfast.v1.Mirrors.ReadAccess:output_type -> holdfast.v1.MirrorsReadAccessResponse
+	15, // 31: holdfast.v1.Mirrors.CopyAccess:output_type -> holdfast.v1.MirrorsCopyAccessResponse
+	17, // 32: holdfast.v1.Mirrors.ReadGroups:output_type -> holdfast.v1.MirrorsReadGroupsResponse
+	19, // 33: holdfast.v1.Mirrors.CopyGroups:output_type -> holdfast.v1.MirrorsCopyGroupsResponse
+	24, // [24:34] is the sub-list for method output_type
+	14, // [14:24] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_mirrors_proto_init() }
@@ -1173,6 +1417,7 @@ func file_holdfast_v1_mirrors_proto_init() {
 	file_holdfast_v1_access_proto_init()
 	file_holdfast_v1_cache_proto_init()
 	file_holdfast_v1_changes_proto_init()
+	file_holdfast_v1_group_rules_proto_init()
 	file_holdfast_v1_types_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1180,7 +1425,7 @@ func file_holdfast_v1_mirrors_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_mirrors_proto_rawDesc), len(file_holdfast_v1_mirrors_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -31,6 +31,8 @@ const (
 	Mirrors_Renew_FullMethodName        = "/holdfast.v1.Mirrors/Renew"
 	Mirrors_ReadAccess_FullMethodName   = "/holdfast.v1.Mirrors/ReadAccess"
 	Mirrors_CopyAccess_FullMethodName   = "/holdfast.v1.Mirrors/CopyAccess"
+	Mirrors_ReadGroups_FullMethodName   = "/holdfast.v1.Mirrors/ReadGroups"
+	Mirrors_CopyGroups_FullMethodName   = "/holdfast.v1.Mirrors/CopyGroups"
 )
 
 // MirrorsClient is the client API for Mirrors service.
@@ -43,7 +45,7 @@ const (
 //  1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
 //     `copies`. Then call Follow.
 //  2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
-//     at the source. Now and then, pass the source's ReadAccess to CopyAccess here.
+//     at the source. Now and then, pass the source's ReadAccess to CopyAccess here, and its ReadGroups to CopyGroups.
 //  3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
 //     comes back.
 //
@@ -90,6 +92,10 @@ type MirrorsClient interface {
 	ReadAccess(ctx context.Context, in *MirrorsReadAccessRequest, opts ...grpc.CallOption) (*MirrorsReadAccessResponse, error)
 	// Gives a mirror that follows the revocations and audit settings of its source. They stay in force after a promotion.
 	CopyAccess(ctx context.Context, in *MirrorsCopyAccessRequest, opts ...grpc.CallOption) (*MirrorsCopyAccessResponse, error)
+	// Returns the namespace's groups of devices, with their values and changes.
+	ReadGroups(ctx context.Context, in *MirrorsReadGroupsRequest, opts ...grpc.CallOption) (*MirrorsReadGroupsResponse, error)
+	// Replaces the groups of a mirror that follows by those of its source. They take effect with a promotion.
+	CopyGroups(ctx context.Context, in *MirrorsCopyGroupsRequest, opts ...grpc.CallOption) (*MirrorsCopyGroupsResponse, error)
 }
 
 type mirrorsClient struct {
@@ -180,6 +186,26 @@ func (c *mirrorsClient) CopyAccess(ctx context.Context, in *MirrorsCopyAccessReq
 	return out, nil
 }
 
+func (c *mirrorsClient) ReadGroups(ctx context.Context, in *MirrorsReadGroupsRequest, opts ...grpc.CallOption) (*MirrorsReadGroupsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MirrorsReadGroupsResponse)
+	err := c.cc.Invoke(ctx, Mirrors_ReadGroups_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *mirrorsClient) CopyGroups(ctx context.Context, in *MirrorsCopyGroupsRequest, opts ...grpc.CallOption) (*MirrorsCopyGroupsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MirrorsCopyGroupsResponse)
+	err := c.cc.Invoke(ctx, Mirrors_CopyGroups_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MirrorsServer is the server API for Mirrors service.
 // All implementations must embed UnimplementedMirrorsServer
 // for forward compatibility.
@@ -190,7 +216,7 @@ func (c *mirrorsClient) CopyAccess(ctx context.Context, in *MirrorsCopyAccessReq
 //  1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
 //     `copies`. Then call Follow.
 //  2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
-//     at the source. Now and then, pass the source's ReadAccess to CopyAccess here.
+//     at the source. Now and then, pass the source's ReadAccess to CopyAccess here, and its ReadGroups to CopyGroups.
 //  3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
 //     comes back.
 //
@@ -237,6 +263,10 @@ type MirrorsServer interface {
 	ReadAccess(context.Context, *MirrorsReadAccessRequest) (*MirrorsReadAccessResponse, error)
 	// Gives a mirror that follows the revocations and audit settings of its source. They stay in force after a promotion.
 	CopyAccess(context.Context, *MirrorsCopyAccessRequest) (*MirrorsCopyAccessResponse, error)
+	// Returns the namespace's groups of devices, with their values and changes.
+	ReadGroups(context.Context, *MirrorsReadGroupsRequest) (*MirrorsReadGroupsResponse, error)
+	// Replaces the groups of a mirror that follows by those of its source. They take effect with a promotion.
+	CopyGroups(context.Context, *MirrorsCopyGroupsRequest) (*MirrorsCopyGroupsResponse, error)
 	mustEmbedUnimplementedMirrorsServer()
 }
 
@@ -270,6 +300,12 @@ func (UnimplementedMirrorsServer) ReadAccess(context.Context, *MirrorsReadAccess
 }
 func (UnimplementedMirrorsServer) CopyAccess(context.Context, *MirrorsCopyAccessRequest) (*MirrorsCopyAccessResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CopyAccess not implemented")
+}
+func (UnimplementedMirrorsServer) ReadGroups(context.Context, *MirrorsReadGroupsRequest) (*MirrorsReadGroupsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReadGroups not implemented")
+}
+func (UnimplementedMirrorsServer) CopyGroups(context.Context, *MirrorsCopyGroupsRequest) (*MirrorsCopyGroupsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CopyGroups not implemented")
 }
 func (UnimplementedMirrorsServer) mustEmbedUnimplementedMirrorsServer() {}
 func (UnimplementedMirrorsServer) testEmbeddedByValue()                 {}
@@ -436,6 +472,42 @@ func _Mirrors_CopyAccess_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Mirrors_ReadGroups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MirrorsReadGroupsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MirrorsServer).ReadGroups(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Mirrors_ReadGroups_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MirrorsServer).ReadGroups(ctx, req.(*MirrorsReadGroupsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Mirrors_CopyGroups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MirrorsCopyGroupsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MirrorsServer).CopyGroups(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Mirrors_CopyGroups_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MirrorsServer).CopyGroups(ctx, req.(*MirrorsCopyGroupsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Mirrors_ServiceDesc is the grpc.ServiceDesc for Mirrors service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -474,6 +546,14 @@ var Mirrors_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CopyAccess",
 			Handler:    _Mirrors_CopyAccess_Handler,
+		},
+		{
+			MethodName: "ReadGroups",
+			Handler:    _Mirrors_ReadGroups_Handler,
+		},
+		{
+			MethodName: "CopyGroups",
+			Handler:    _Mirrors_CopyGroups_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -147,6 +147,10 @@ class Admin(ABC):
     mirrors_copy_access = DeduplicatedChange(
         mirrors.MirrorsCopyAccessRequest, mirrors.MirrorsCopyAccessResponse
     )
+    mirrors_read_groups = Query(mirrors.MirrorsReadGroupsRequest, mirrors.MirrorsReadGroupsResponse)
+    mirrors_copy_groups = DeduplicatedChange(
+        mirrors.MirrorsCopyGroupsRequest, mirrors.MirrorsCopyGroupsResponse
+    )
 
     get_recovery_plan = Query(recovery.GetRecoveryPlanRequest, recovery.GetRecoveryPlanResponse)
     apply_recovery = Change(recovery.ApplyRecoveryRequest, recovery.ApplyRecoveryResponse)

@@ -13,11 +13,12 @@ _sym_db = _symbol_database.Default()
 
 
 from holdfast.v1 import cache_pb2 as holdfast_dot_v1_dot_cache__pb2
+from holdfast.v1 import group_rules_pb2 as holdfast_dot_v1_dot_group__rules__pb2
 from holdfast.v1 import placement_pb2 as holdfast_dot_v1_dot_placement__pb2
 from holdfast.v1 import types_pb2 as holdfast_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18holdfast/v1/backup.proto\x12\x0bholdfast.v1\x1a\x17holdfast/v1/cache.proto\x1a\x1bholdfast/v1/placement.proto\x1a\x17holdfast/v1/types.proto\"\x97\x02\n\x07\x43\x61talog\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12*\n\nnamespaces\x18\x03 \x03(\x0b\x32\x16.holdfast.v1.Namespace\x12\'\n\x08planning\x18\x04 \x01(\x0b\x32\x15.holdfast.v1.Planning\x12\x30\n\x06\x61\x63\x63\x65ss\x18\x05 \x03(\x0b\x32 .holdfast.v1.Catalog.AccessEntry\x12\x16\n\x0e\x61\x63\x63\x65ss_enabled\x18\x06 \x01(\x08\x12\x15\n\rfeature_level\x18\x07 \x01(\r\x1a-\n\x0b\x41\x63\x63\x65ssEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\"*\n\x07Records\x12\x0e\n\x06places\x18\x01 \x03(\x0c\x12\x0f\n\x07records\x18\x02 \x03(\x0c\"x\n\x07Restore\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x12\n\nnamespaces\x18\x02 \x03(\t\x12\x0e\n\x06staged\x18\x03 \x03(\t\x12\x15\n\rwhole_cluster\x18\x04 \x01(\x08\x12\x10\n\x08replaced\x18\x05 \x03(\t\x12\x14\n\x0c\x66ounder_only\x18\x06 \x01(\x08\"%\n\x11GetCatalogRequest\x12\x10\n\x08own_copy\x18\x01 \x01(\x08\"\xc4\x01\n\x12GetCatalogResponse\x12%\n\x07\x63\x61talog\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Catalog\x12\"\n\x03map\x18\x02 \x01(\x0b\x32\x15.holdfast.v1.ShardMap\x12\x14\n\x0c\x66irst_groups\x18\x03 \x03(\x04\x12%\n\x07restore\x18\x04 \x01(\x0b\x32\x14.holdfast.v1.Restore\x12\x16\n\x0e\x61\x63\x63\x65ss_version\x18\x05 \x01(\x04\x12\x0e\n\x06now_ms\x18\x06 \x01(\x04\"I\n\x10ReadShardRequest\x12\r\n\x05group\x18\x01 \x01(\x04\x12\x14\n\x0cload_percent\x18\x02 \x01(\r\x12\x10\n\x08or_stale\x18\x03 \x01(\x08\"\xeb\x01\n\x11ReadShardResponse\x12!\n\x05shard\x18\x01 \x01(\x0b\x32\x12.holdfast.v1.Shard\x12\r\n\x05index\x18\x02 \x01(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\x10\n\x08stamp_ms\x18\x04 \x01(\x04\x12\x0c\n\x04keys\x18\x05 \x01(\x04\x12%\n\x07records\x18\x06 \x01(\x0b\x32\x14.holdfast.v1.Records\x12\r\n\x05stale\x18\x07 \x01(\x08\x12\x19\n\x0cmemory_bytes\x18\x08 \x01(\x04H\x00\x88\x01\x01\x12\x10\n\x08\x61head_ms\x18\t \x01(\x04\x42\x0f\n\r_memory_bytes\"&\n\x13RecordBackupRequest\x12\x0f\n\x07partial\x18\x01 \x01(\x08\"\x16\n\x14RecordBackupResponse\"M\n\x13\x42\x65ginRestoreRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x12\n\nnamespaces\x18\x02 \x03(\t\x12\x16\n\x0e\x61\x63\x63\x65ss_enabled\x18\x03 \x01(\x08\"=\n\x14\x42\x65ginRestoreResponse\x12%\n\x07restore\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Restore\"q\n\x15StageNamespaceRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12)\n\tnamespace\x18\x02 \x01(\x0b\x32\x16.holdfast.v1.Namespace\x12\x0c\n\x04\x63uts\x18\x03 \x03(\x0c\x12\x13\n\x0bshard_bytes\x18\x04 \x03(\x04\"<\n\x16StageNamespaceResponse\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\x12\x13\n\x0b\x65xplanation\x18\x02 \x01(\t\"\xa0\x01\n\x13WriteRecordsRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\r\n\x05group\x18\x02 \x01(\x04\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12%\n\x07records\x18\x04 \x01(\x0b\x32\x14.holdfast.v1.Records\x12\x10\n\x08stamp_ms\x18\x05 \x01(\x04\x12\x10\n\x08revision\x18\x06 \x01(\x04\x12\x14\n\x0crestart_ttls\x18\x07 \x01(\x08\"$\n\x14WriteRecordsResponse\x12\x0c\n\x04keys\x18\x01 \x01(\x04\"}\n\x11\x45ndRestoreRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12%\n\x07\x63\x61talog\x18\x02 \x01(\x0b\x32\x14.holdfast.v1.Catalog\x12\r\n\x05\x61\x62ort\x18\x03 \x01(\x08\x12\x0f\n\x07\x65mptied\x18\x04 \x03(\t\x12\x15\n\rreplace_users\x18\x05 \x01(\x08\"\x14\n\x12\x45ndRestoreResponse2\xce\x04\n\x06\x42\x61\x63kup\x12M\n\nGetCatalog\x12\x1e.holdfast.v1.GetCatalogRequest\x1a\x1f.holdfast.v1.GetCatalogResponse\x12L\n\tReadShard\x12\x1d.holdfast.v1.ReadShardRequest\x1a\x1e.holdfast.v1.ReadShardResponse0\x01\x12S\n\x0cRecordBackup\x12 .holdfast.v1.RecordBackupRequest\x1a!.holdfast.v1.RecordBackupResponse\x12S\n\x0c\x42\x65ginRestore\x12 .holdfast.v1.BeginRestoreRequest\x1a!.holdfast.v1.BeginRestoreResponse\x12Y\n\x0eStageNamespace\x12\".holdfast.v1.StageNamespaceRequest\x1a#.holdfast.v1.StageNamespaceResponse\x12S\n\x0cWriteRecords\x12 .holdfast.v1.WriteRecordsRequest\x1a!.holdfast.v1.WriteRecordsResponse\x12M\n\nEndRestore\x12\x1e.holdfast.v1.EndRestoreRequest\x1a\x1f.holdfast.v1.EndRestoreResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18holdfast/v1/backup.proto\x12\x0bholdfast.v1\x1a\x17holdfast/v1/cache.proto\x1a\x1dholdfast/v1/group_rules.proto\x1a\x1bholdfast/v1/placement.proto\x1a\x17holdfast/v1/types.proto\"\x97\x02\n\x07\x43\x61talog\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12*\n\nnamespaces\x18\x03 \x03(\x0b\x32\x16.holdfast.v1.Namespace\x12\'\n\x08planning\x18\x04 \x01(\x0b\x32\x15.holdfast.v1.Planning\x12\x30\n\x06\x61\x63\x63\x65ss\x18\x05 \x03(\x0b\x32 .holdfast.v1.Catalog.AccessEntry\x12\x16\n\x0e\x61\x63\x63\x65ss_enabled\x18\x06 \x01(\x08\x12\x15\n\rfeature_level\x18\x07 \x01(\r\x1a-\n\x0b\x41\x63\x63\x65ssEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\"*\n\x07Records\x12\x0e\n\x06places\x18\x01 \x03(\x0c\x12\x0f\n\x07records\x18\x02 \x03(\x0c\"x\n\x07Restore\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x12\n\nnamespaces\x18\x02 \x03(\t\x12\x0e\n\x06staged\x18\x03 \x03(\t\x12\x15\n\rwhole_cluster\x18\x04 \x01(\x08\x12\x10\n\x08replaced\x18\x05 \x03(\t\x12\x14\n\x0c\x66ounder_only\x18\x06 \x01(\x08\"%\n\x11GetCatalogRequest\x12\x10\n\x08own_copy\x18\x01 \x01(\x08\"\xc4\x01\n\x12GetCatalogResponse\x12%\n\x07\x63\x61talog\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Catalog\x12\"\n\x03map\x18\x02 \x01(\x0b\x32\x15.holdfast.v1.ShardMap\x12\x14\n\x0c\x66irst_groups\x18\x03 \x03(\x04\x12%\n\x07restore\x18\x04 \x01(\x0b\x32\x14.holdfast.v1.Restore\x12\x16\n\x0e\x61\x63\x63\x65ss_version\x18\x05 \x01(\x04\x12\x0e\n\x06now_ms\x18\x06 \x01(\x04\"b\n\x10ReadShardRequest\x12\r\n\x05group\x18\x01 \x01(\x04\x12\x14\n\x0cload_percent\x18\x02 \x01(\r\x12\x10\n\x08or_stale\x18\x03 \x01(\x08\x12\x17\n\x0fgroups_revision\x18\x04 \x01(\x04\"\x94\x02\n\x11ReadShardResponse\x12!\n\x05shard\x18\x01 \x01(\x0b\x32\x12.holdfast.v1.Shard\x12\r\n\x05index\x18\x02 \x01(\x04\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\x10\n\x08stamp_ms\x18\x04 \x01(\x04\x12\x0c\n\x04keys\x18\x05 \x01(\x04\x12%\n\x07records\x18\x06 \x01(\x0b\x32\x14.holdfast.v1.Records\x12\r\n\x05stale\x18\x07 \x01(\x08\x12\x19\n\x0cmemory_bytes\x18\x08 \x01(\x04H\x00\x88\x01\x01\x12\x10\n\x08\x61head_ms\x18\t \x01(\x04\x12\'\n\x06groups\x18\n \x01(\x0b\x32\x17.holdfast.v1.GroupRulesB\x0f\n\r_memory_bytes\"&\n\x13RecordBackupRequest\x12\x0f\n\x07partial\x18\x01 \x01(\x08\"\x16\n\x14RecordBackupResponse\"M\n\x13\x42\x65ginRestoreRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x12\n\nnamespaces\x18\x02 \x03(\t\x12\x16\n\x0e\x61\x63\x63\x65ss_enabled\x18\x03 \x01(\x08\"=\n\x14\x42\x65ginRestoreResponse\x12%\n\x07restore\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Restore\"\x9a\x01\n\x15StageNamespaceRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12)\n\tnamespace\x18\x02 \x01(\x0b\x32\x16.holdfast.v1.Namespace\x12\x0c\n\x04\x63uts\x18\x03 \x03(\x0c\x12\x13\n\x0bshard_bytes\x18\x04 \x03(\x04\x12\'\n\x06groups\x18\x05 \x01(\x0b\x32\x17.holdfast.v1.GroupRules\"<\n\x16StageNamespaceResponse\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\x12\x13\n\x0b\x65xplanation\x18\x02 \x01(\t\"\xa0\x01\n\x13WriteRecordsRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\r\n\x05group\x18\x02 \x01(\x04\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12%\n\x07records\x18\x04 \x01(\x0b\x32\x14.holdfast.v1.Records\x12\x10\n\x08stamp_ms\x18\x05 \x01(\x04\x12\x10\n\x08revision\x18\x06 \x01(\x04\x12\x14\n\x0crestart_ttls\x18\x07 \x01(\x08\"$\n\x14WriteRecordsResponse\x12\x0c\n\x04keys\x18\x01 \x01(\x04\"}\n\x11\x45ndRestoreRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12%\n\x07\x63\x61talog\x18\x02 \x01(\x0b\x32\x14.holdfast.v1.Catalog\x12\r\n\x05\x61\x62ort\x18\x03 \x01(\x08\x12\x0f\n\x07\x65mptied\x18\x04 \x03(\t\x12\x15\n\rreplace_users\x18\x05 \x01(\x08\"\x14\n\x12\x45ndRestoreResponse2\xce\x04\n\x06\x42\x61\x63kup\x12M\n\nGetCatalog\x12\x1e.holdfast.v1.GetCatalogRequest\x1a\x1f.holdfast.v1.GetCatalogResponse\x12L\n\tReadShard\x12\x1d.holdfast.v1.ReadShardRequest\x1a\x1e.holdfast.v1.ReadShardResponse0\x01\x12S\n\x0cRecordBackup\x12 .holdfast.v1.RecordBackupRequest\x1a!.holdfast.v1.RecordBackupResponse\x12S\n\x0c\x42\x65ginRestore\x12 .holdfast.v1.BeginRestoreRequest\x1a!.holdfast.v1.BeginRestoreResponse\x12Y\n\x0eStageNamespace\x12\".holdfast.v1.StageNamespaceRequest\x1a#.holdfast.v1.StageNamespaceResponse\x12S\n\x0cWriteRecords\x12 .holdfast.v1.WriteRecordsRequest\x1a!.holdfast.v1.WriteRecordsResponse\x12M\n\nEndRestore\x12\x1e.holdfast.v1.EndRestoreRequest\x1a\x1f.holdfast.v1.EndRestoreResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -27,42 +28,42 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._serialized_options = b'\n\013holdfast.v1Z\026holdfast/v1;holdfastv1'
   _globals['_CATALOG_ACCESSENTRY']._loaded_options = None
   _globals['_CATALOG_ACCESSENTRY']._serialized_options = b'8\001'
-  _globals['_CATALOG']._serialized_start=121
-  _globals['_CATALOG']._serialized_end=400
-  _globals['_CATALOG_ACCESSENTRY']._serialized_start=355
-  _globals['_CATALOG_ACCESSENTRY']._serialized_end=400
-  _globals['_RECORDS']._serialized_start=402
-  _globals['_RECORDS']._serialized_end=444
-  _globals['_RESTORE']._serialized_start=446
-  _globals['_RESTORE']._serialized_end=566
-  _globals['_GETCATALOGREQUEST']._serialized_start=568
-  _globals['_GETCATALOGREQUEST']._serialized_end=605
-  _globals['_GETCATALOGRESPONSE']._serialized_start=608
-  _globals['_GETCATALOGRESPONSE']._serialized_end=804
-  _globals['_READSHARDREQUEST']._serialized_start=806
-  _globals['_READSHARDREQUEST']._serialized_end=879
-  _globals['_READSHARDRESPONSE']._serialized_start=882
-  _globals['_READSHARDRESPONSE']._serialized_end=1117
-  _globals['_RECORDBACKUPREQUEST']._serialized_start=1119
-  _globals['_RECORDBACKUPREQUEST']._serialized_end=1157
-  _globals['_RECORDBACKUPRESPONSE']._serialized_start=1159
-  _globals['_RECORDBACKUPRESPONSE']._serialized_end=1181
-  _globals['_BEGINRESTOREREQUEST']._serialized_start=1183
-  _globals['_BEGINRESTOREREQUEST']._serialized_end=1260
-  _globals['_BEGINRESTORERESPONSE']._serialized_start=1262
-  _globals['_BEGINRESTORERESPONSE']._serialized_end=1323
-  _globals['_STAGENAMESPACEREQUEST']._serialized_start=1325
-  _globals['_STAGENAMESPACEREQUEST']._serialized_end=1438
-  _globals['_STAGENAMESPACERESPONSE']._serialized_start=1440
-  _globals['_STAGENAMESPACERESPONSE']._serialized_end=1500
-  _globals['_WRITERECORDSREQUEST']._serialized_start=1503
-  _globals['_WRITERECORDSREQUEST']._serialized_end=1663
-  _globals['_WRITERECORDSRESPONSE']._serialized_start=1665
-  _globals['_WRITERECORDSRESPONSE']._serialized_end=1701
-  _globals['_ENDRESTOREREQUEST']._serialized_start=1703
-  _globals['_ENDRESTOREREQUEST']._serialized_end=1828
-  _globals['_ENDRESTORERESPONSE']._serialized_start=1830
-  _globals['_ENDRESTORERESPONSE']._serialized_end=1850
-  _globals['_BACKUP']._serialized_start=1853
-  _globals['_BACKUP']._serialized_end=2443
+  _globals['_CATALOG']._serialized_start=152
+  _globals['_CATALOG']._serialized_end=431
+  _globals['_CATALOG_ACCESSENTRY']._serialized_start=386
+  _globals['_CATALOG_ACCESSENTRY']._serialized_end=431
+  _globals['_RECORDS']._serialized_start=433
+  _globals['_RECORDS']._serialized_end=475
+  _globals['_RESTORE']._serialized_start=477
+  _globals['_RESTORE']._serialized_end=597
+  _globals['_GETCATALOGREQUEST']._serialized_start=599
+  _globals['_GETCATALOGREQUEST']._serialized_end=636
+  _globals['_GETCATALOGRESPONSE']._serialized_start=639
+  _globals['_GETCATALOGRESPONSE']._serialized_end=835
+  _globals['_READSHARDREQUEST']._serialized_start=837
+  _globals['_READSHARDREQUEST']._serialized_end=935
+  _globals['_READSHARDRESPONSE']._serialized_start=938
+  _globals['_READSHARDRESPONSE']._serialized_end=1214
+  _globals['_RECORDBACKUPREQUEST']._serialized_start=1216
+  _globals['_RECORDBACKUPREQUEST']._serialized_end=1254
+  _globals['_RECORDBACKUPRESPONSE']._serialized_start=1256
+  _globals['_RECORDBACKUPRESPONSE']._serialized_end=1278
+  _globals['_BEGINRESTOREREQUEST']._serialized_start=1280
+  _globals['_BEGINRESTOREREQUEST']._serialized_end=1357
+  _globals['_BEGINRESTORERESPONSE']._serialized_start=1359
+  _globals['_BEGINRESTORERESPONSE']._serialized_end=1420
+  _globals['_STAGENAMESPACEREQUEST']._serialized_start=1423
+  _globals['_STAGENAMESPACEREQUEST']._serialized_end=1577
+  _globals['_STAGENAMESPACERESPONSE']._serialized_start=1579
+  _globals['_STAGENAMESPACERESPONSE']._serialized_end=1639
+  _globals['_WRITERECORDSREQUEST']._serialized_start=1642
+  _globals['_WRITERECORDSREQUEST']._serialized_end=1802
+  _globals['_WRITERECORDSRESPONSE']._serialized_start=1804
+  _globals['_WRITERECORDSRESPONSE']._serialized_end=1840
+  _globals['_ENDRESTOREREQUEST']._serialized_start=1842
+  _globals['_ENDRESTOREREQUEST']._serialized_end=1967
+  _globals['_ENDRESTORERESPONSE']._serialized_start=1969
+  _globals['_ENDRESTORERESPONSE']._serialized_end=1989
+  _globals['_BACKUP']._serialized_start=1992
+  _globals['_BACKUP']._serialized_end=2582
 # @@protoc_insertion_point(module_scope)

@@ -8,6 +8,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from holdfast.v1 import cache_pb2 as _cache_pb2
+from holdfast.v1 import group_rules_pb2 as _group_rules_pb2
 from holdfast.v1 import placement_pb2 as _placement_pb2
 from holdfast.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
@@ -243,21 +244,25 @@ class ReadShardRequest(_message.Message):
     GROUP_FIELD_NUMBER: _builtins.int
     LOAD_PERCENT_FIELD_NUMBER: _builtins.int
     OR_STALE_FIELD_NUMBER: _builtins.int
+    GROUPS_REVISION_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     load_percent: _builtins.int
     """The percentage of its time that the node may spend on this call, 1..100. Default: 20."""
     or_stale: _builtins.bool
     """If true, a replica that has no quorum sends what it has instead of refusing."""
+    groups_revision: _builtins.int
+    """The highest GroupRules.revision that you have of this namespace, or 0."""
     def __init__(
         self,
         *,
         group: _builtins.int = ...,
         load_percent: _builtins.int = ...,
         or_stale: _builtins.bool = ...,
+        groups_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "load_percent", b"load_percent", "or_stale", b"or_stale"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "groups_revision", b"groups_revision", "load_percent", b"load_percent", "or_stale", b"or_stale"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -276,6 +281,7 @@ class ReadShardResponse(_message.Message):
     STALE_FIELD_NUMBER: _builtins.int
     MEMORY_BYTES_FIELD_NUMBER: _builtins.int
     AHEAD_MS_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
     index: _builtins.int
     revision: _builtins.int
     stamp_ms: _builtins.int
@@ -296,6 +302,12 @@ class ReadShardResponse(_message.Message):
     def records(self) -> Global___Records:
         """The keys, in every response after the first."""
 
+    @_builtins.property
+    def groups(self) -> _group_rules_pb2.GroupRules:
+        """In the first response: the groups of devices that the shard has at `index`, if they are newer than `groups_revision`.
+        Keep the newest of each namespace, which no document of the backup is ahead of.
+        """
+
     def __init__(
         self,
         *,
@@ -308,10 +320,11 @@ class ReadShardResponse(_message.Message):
         stale: _builtins.bool = ...,
         memory_bytes: _builtins.int | None = ...,
         ahead_ms: _builtins.int = ...,
+        groups: _group_rules_pb2.GroupRules | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_memory_bytes", b"_memory_bytes", "memory_bytes", b"memory_bytes", "records", b"records", "shard", b"shard"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_memory_bytes", b"_memory_bytes", "groups", b"groups", "memory_bytes", b"memory_bytes", "records", b"records", "shard", b"shard"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_memory_bytes", b"_memory_bytes", "ahead_ms", b"ahead_ms", "index", b"index", "keys", b"keys", "memory_bytes", b"memory_bytes", "records", b"records", "revision", b"revision", "shard", b"shard", "stale", b"stale", "stamp_ms", b"stamp_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_memory_bytes", b"_memory_bytes", "ahead_ms", b"ahead_ms", "groups", b"groups", "index", b"index", "keys", b"keys", "memory_bytes", b"memory_bytes", "records", b"records", "revision", b"revision", "shard", b"shard", "stale", b"stale", "stamp_ms", b"stamp_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__memory_bytes: _TypeAlias = _typing.Literal["memory_bytes"]  # noqa: Y015
     _WhichOneofArgType__memory_bytes: _TypeAlias = _typing.Literal["_memory_bytes", b"_memory_bytes"]  # noqa: Y015
@@ -410,6 +423,7 @@ class StageNamespaceRequest(_message.Message):
     NAMESPACE_FIELD_NUMBER: _builtins.int
     CUTS_FIELD_NUMBER: _builtins.int
     SHARD_BYTES_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     @_builtins.property
     def namespace(self) -> _placement_pb2.Namespace: ...
@@ -421,6 +435,10 @@ class StageNamespaceRequest(_message.Message):
     def shard_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Optional: the memory that a replica of each shard is expected to take, so that the nodes fill up evenly."""
 
+    @_builtins.property
+    def groups(self) -> _group_rules_pb2.GroupRules:
+        """The namespace's groups of devices, from ReadShard. If absent, its standing rollouts become groups after EndRestore."""
+
     def __init__(
         self,
         *,
@@ -428,10 +446,11 @@ class StageNamespaceRequest(_message.Message):
         namespace: _placement_pb2.Namespace | None = ...,
         cuts: _abc.Iterable[_builtins.bytes] | None = ...,
         shard_bytes: _abc.Iterable[_builtins.int] | None = ...,
+        groups: _group_rules_pb2.GroupRules | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "namespace", b"namespace"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cuts", b"cuts", "id", b"id", "namespace", b"namespace", "shard_bytes", b"shard_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cuts", b"cuts", "groups", b"groups", "id", b"id", "namespace", b"namespace", "shard_bytes", b"shard_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

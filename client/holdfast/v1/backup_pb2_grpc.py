@@ -82,7 +82,7 @@ class BackupServicer(object):
     """
 
     def GetCatalog(self, request, context):
-        """Returns everything that a backup stores other than the keys. You can call any node.
+        """Returns everything that a backup stores other than the keys and the groups of devices. You can call any node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

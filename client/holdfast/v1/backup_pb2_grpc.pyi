@@ -34,7 +34,7 @@ class BackupStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> BackupAsyncStub: ...
     GetCatalog: _grpc.UnaryUnaryMultiCallable[_backup_pb2.GetCatalogRequest, _backup_pb2.GetCatalogResponse]
-    """Returns everything that a backup stores other than the keys. You can call any node."""
+    """Returns everything that a backup stores other than the keys and the groups of devices. You can call any node."""
     ReadShard: _grpc.UnaryStreamMultiCallable[_backup_pb2.ReadShardRequest, _backup_pb2.ReadShardResponse]
     """Streams all keys of a shard as of one log index, which includes every write acknowledged before the call. Call a
     node that has a replica of the shard.
@@ -76,7 +76,7 @@ class BackupAsyncStub(BackupStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetCatalog: _aio.UnaryUnaryMultiCallable[_backup_pb2.GetCatalogRequest, _backup_pb2.GetCatalogResponse]  # type: ignore[assignment]
-    """Returns everything that a backup stores other than the keys. You can call any node."""
+    """Returns everything that a backup stores other than the keys and the groups of devices. You can call any node."""
     ReadShard: _aio.UnaryStreamMultiCallable[_backup_pb2.ReadShardRequest, _backup_pb2.ReadShardResponse]  # type: ignore[assignment]
     """Streams all keys of a shard as of one log index, which includes every write acknowledged before the call. Call a
     node that has a replica of the shard.
@@ -121,7 +121,7 @@ class BackupServicer(metaclass=_abc_1.ABCMeta):
         request: _backup_pb2.GetCatalogRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_backup_pb2.GetCatalogResponse, _abc.Awaitable[_backup_pb2.GetCatalogResponse]]:
-        """Returns everything that a backup stores other than the keys. You can call any node."""
+        """Returns everything that a backup stores other than the keys and the groups of devices. You can call any node."""
 
     @_abc_1.abstractmethod
     def ReadShard(

@@ -15,10 +15,11 @@ _sym_db = _symbol_database.Default()
 from holdfast.v1 import access_pb2 as holdfast_dot_v1_dot_access__pb2
 from holdfast.v1 import cache_pb2 as holdfast_dot_v1_dot_cache__pb2
 from holdfast.v1 import changes_pb2 as holdfast_dot_v1_dot_changes__pb2
+from holdfast.v1 import group_rules_pb2 as holdfast_dot_v1_dot_group__rules__pb2
 from holdfast.v1 import types_pb2 as holdfast_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19holdfast/v1/mirrors.proto\x12\x0bholdfast.v1\x1a\x18holdfast/v1/access.proto\x1a\x17holdfast/v1/cache.proto\x1a\x19holdfast/v1/changes.proto\x1a\x17holdfast/v1/types.proto\"\xc1\x01\n\x14MirrorsFollowRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04peer\x18\x02 \x01(\t\x12\x13\n\x0bincarnation\x18\x03 \x01(\x04\x12\x13\n\x0b\x63onsumer_id\x18\x04 \x01(\x04\x12\x0e\n\x06hashed\x18\x05 \x01(\x08\x12\x12\n\nunit_parts\x18\x06 \x01(\r\x12\x16\n\x0eunit_separator\x18\x07 \x01(\x0c\x12\x11\n\toverwrite\x18\x08 \x01(\x08\x12\x0f\n\x07\x64ry_run\x18\t \x01(\x08\"<\n\x15MirrorsFollowResponse\x12#\n\x06mirror\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Mirror\"\x89\x01\n\x13MirrorsApplyRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12.\n\x04page\x18\x02 \x01(\x0b\x32 .holdfast.v1.ChangesTakeResponse\x12\x0c\n\x04\x66rom\x18\x03 \x01(\x0c\x12\x10\n\x08\x61sked_ms\x18\x04 \x01(\x04\x12\x0f\n\x07\x64ry_run\x18\x05 \x01(\x08\"\x83\x01\n\x14MirrorsApplyResponse\x12\x10\n\x08\x63lock_ms\x18\x01 \x01(\x04\x12\x13\n\x0boverwritten\x18\x02 \x01(\x04\x12\x0f\n\x07\x64\x65leted\x18\x03 \x01(\x04\x12%\n\x08replaced\x18\x04 \x03(\x0b\x32\x13.holdfast.v1.Change\x12\x0c\n\x04next\x18\x05 \x01(\x0c\")\n\x14MirrorsStatusRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\"x\n\x15MirrorsStatusResponse\x12#\n\x06mirror\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Mirror\x12(\n\x06ranges\x18\x02 \x03(\x0b\x32\x18.holdfast.v1.MirrorRange\x12\x10\n\x08\x63lock_ms\x18\x03 \x01(\x04\"O\n\x15MirrorsPromoteRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x12\n\nincomplete\x18\x02 \x01(\x08\x12\x0f\n\x07wait_ms\x18\x03 \x01(\r\"g\n\x16MirrorsPromoteResponse\x12#\n\x06mirror\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Mirror\x12(\n\x06ranges\x18\x02 \x03(\x0b\x32\x18.holdfast.v1.MirrorRange\"Q\n\x1aMirrorsSetSuccessorRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04peer\x18\x02 \x01(\t\x12\x12\n\nsilence_ms\x18\x03 \x01(\r\"B\n\x1bMirrorsSetSuccessorResponse\x12#\n\x06mirror\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Mirror\"=\n\x13MirrorsRenewRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x13\n\x0b\x63omplete_ms\x18\x02 \x01(\x04\"\x16\n\x14MirrorsRenewResponse\"D\n\x18MirrorsReadAccessRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x15\n\rknown_version\x18\x02 \x01(\x04\"\x8a\x01\n\x19MirrorsReadAccessResponse\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12,\n\x0brevocations\x18\x02 \x03(\x0b\x32\x17.holdfast.v1.Revocation\x12.\n\x08settings\x18\x03 \x01(\x0b\x32\x1c.holdfast.v1.NamespaceAccess\"\x9f\x01\n\x18MirrorsCopyAccessRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x12\n\nif_version\x18\x02 \x01(\x04\x12,\n\x0brevocations\x18\x03 \x03(\x0b\x32\x17.holdfast.v1.Revocation\x12.\n\x08settings\x18\x04 \x01(\x0b\x32\x1c.holdfast.v1.NamespaceAccess\"\x1b\n\x19MirrorsCopyAccessResponse2\xb8\x05\n\x07Mirrors\x12O\n\x06\x46ollow\x12!.holdfast.v1.MirrorsFollowRequest\x1a\".holdfast.v1.MirrorsFollowResponse\x12L\n\x05\x41pply\x12 .holdfast.v1.MirrorsApplyRequest\x1a!.holdfast.v1.MirrorsApplyResponse\x12O\n\x06Status\x12!.holdfast.v1.MirrorsStatusRequest\x1a\".holdfast.v1.MirrorsStatusResponse\x12R\n\x07Promote\x12\".holdfast.v1.MirrorsPromoteRequest\x1a#.holdfast.v1.MirrorsPromoteResponse\x12\x61\n\x0cSetSuccessor\x12\'.holdfast.v1.MirrorsSetSuccessorRequest\x1a(.holdfast.v1.MirrorsSetSuccessorResponse\x12L\n\x05Renew\x12 .holdfast.v1.MirrorsRenewRequest\x1a!.holdfast.v1.MirrorsRenewResponse\x12[\n\nReadAccess\x12%.holdfast.v1.MirrorsReadAccessRequest\x1a&.holdfast.v1.MirrorsReadAccessResponse\x12[\n\nCopyAccess\x12%.holdfast.v1.MirrorsCopyAccessRequest\x1a&.holdfast.v1.MirrorsCopyAccessResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19holdfast/v1/mirrors.proto\x12\x0bholdfast.v1\x1a\x18holdfast/v1/access.proto\x1a\x17holdfast/v1/cache.proto\x1a\x19holdfast/v1/changes.proto\x1a\x1dholdfast/v1/group_rules.proto\x1a\x17holdfast/v1/types.proto\"\xc1\x01\n\x14MirrorsFollowRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04peer\x18\x02 \x01(\t\x12\x13\n\x0bincarnation\x18\x03 \x01(\x04\x12\x13\n\x0b\x63onsumer_id\x18\x04 \x01(\x04\x12\x0e\n\x06hashed\x18\x05 \x01(\x08\x12\x12\n\nunit_parts\x18\x06 \x01(\r\x12\x16\n\x0eunit_separator\x18\x07 \x01(\x0c\x12\x11\n\toverwrite\x18\x08 \x01(\x08\x12\x0f\n\x07\x64ry_run\x18\t \x01(\x08\"<\n\x15MirrorsFollowResponse\x12#\n\x06mirror\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Mirror\"\x89\x01\n\x13MirrorsApplyRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12.\n\x04page\x18\x02 \x01(\x0b\x32 .holdfast.v1.ChangesTakeResponse\x12\x0c\n\x04\x66rom\x18\x03 \x01(\x0c\x12\x10\n\x08\x61sked_ms\x18\x04 \x01(\x04\x12\x0f\n\x07\x64ry_run\x18\x05 \x01(\x08\"\x83\x01\n\x14MirrorsApplyResponse\x12\x10\n\x08\x63lock_ms\x18\x01 \x01(\x04\x12\x13\n\x0boverwritten\x18\x02 \x01(\x04\x12\x0f\n\x07\x64\x65leted\x18\x03 \x01(\x04\x12%\n\x08replaced\x18\x04 \x03(\x0b\x32\x13.holdfast.v1.Change\x12\x0c\n\x04next\x18\x05 \x01(\x0c\")\n\x14MirrorsStatusRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\"x\n\x15MirrorsStatusResponse\x12#\n\x06mirror\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Mirror\x12(\n\x06ranges\x18\x02 \x03(\x0b\x32\x18.holdfast.v1.MirrorRange\x12\x10\n\x08\x63lock_ms\x18\x03 \x01(\x04\"O\n\x15MirrorsPromoteRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x12\n\nincomplete\x18\x02 \x01(\x08\x12\x0f\n\x07wait_ms\x18\x03 \x01(\r\"g\n\x16MirrorsPromoteResponse\x12#\n\x06mirror\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Mirror\x12(\n\x06ranges\x18\x02 \x03(\x0b\x32\x18.holdfast.v1.MirrorRange\"Q\n\x1aMirrorsSetSuccessorRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04peer\x18\x02 \x01(\t\x12\x12\n\nsilence_ms\x18\x03 \x01(\r\"B\n\x1bMirrorsSetSuccessorResponse\x12#\n\x06mirror\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Mirror\"=\n\x13MirrorsRenewRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x13\n\x0b\x63omplete_ms\x18\x02 \x01(\x04\"\x16\n\x14MirrorsRenewResponse\"D\n\x18MirrorsReadAccessRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x15\n\rknown_version\x18\x02 \x01(\x04\"\x8a\x01\n\x19MirrorsReadAccessResponse\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12,\n\x0brevocations\x18\x02 \x03(\x0b\x32\x17.holdfast.v1.Revocation\x12.\n\x08settings\x18\x03 \x01(\x0b\x32\x1c.holdfast.v1.NamespaceAccess\"\x9f\x01\n\x18MirrorsCopyAccessRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x12\n\nif_version\x18\x02 \x01(\x04\x12,\n\x0brevocations\x18\x03 \x03(\x0b\x32\x17.holdfast.v1.Revocation\x12.\n\x08settings\x18\x04 \x01(\x0b\x32\x1c.holdfast.v1.NamespaceAccess\"\x1b\n\x19MirrorsCopyAccessResponse\"E\n\x18MirrorsReadGroupsRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x16\n\x0ewithout_groups\x18\x02 \x01(\x08\"V\n\x19MirrorsReadGroupsResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\x12\'\n\x06groups\x18\x02 \x01(\x0b\x32\x17.holdfast.v1.GroupRules\"k\n\x18MirrorsCopyGroupsRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x13\n\x0bif_revision\x18\x02 \x01(\x04\x12\'\n\x06groups\x18\x03 \x01(\x0b\x32\x17.holdfast.v1.GroupRules\"-\n\x19MirrorsCopyGroupsResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\x32\xf2\x06\n\x07Mirrors\x12O\n\x06\x46ollow\x12!.holdfast.v1.MirrorsFollowRequest\x1a\".holdfast.v1.MirrorsFollowResponse\x12L\n\x05\x41pply\x12 .holdfast.v1.MirrorsApplyRequest\x1a!.holdfast.v1.MirrorsApplyResponse\x12O\n\x06Status\x12!.holdfast.v1.MirrorsStatusRequest\x1a\".holdfast.v1.MirrorsStatusResponse\x12R\n\x07Promote\x12\".holdfast.v1.MirrorsPromoteRequest\x1a#.holdfast.v1.MirrorsPromoteResponse\x12\x61\n\x0cSetSuccessor\x12\'.holdfast.v1.MirrorsSetSuccessorRequest\x1a(.holdfast.v1.MirrorsSetSuccessorResponse\x12L\n\x05Renew\x12 .holdfast.v1.MirrorsRenewRequest\x1a!.holdfast.v1.MirrorsRenewResponse\x12[\n\nReadAccess\x12%.holdfast.v1.MirrorsReadAccessRequest\x1a&.holdfast.v1.MirrorsReadAccessResponse\x12[\n\nCopyAccess\x12%.holdfast.v1.MirrorsCopyAccessRequest\x1a&.holdfast.v1.MirrorsCopyAccessResponse\x12[\n\nReadGroups\x12%.holdfast.v1.MirrorsReadGroupsRequest\x1a&.holdfast.v1.MirrorsReadGroupsResponse\x12[\n\nCopyGroups\x12%.holdfast.v1.MirrorsCopyGroupsRequest\x1a&.holdfast.v1.MirrorsCopyGroupsResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -26,38 +27,46 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'holdfast.v1.mirrors_pb2', _
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\013holdfast.v1Z\026holdfast/v1;holdfastv1'
-  _globals['_MIRRORSFOLLOWREQUEST']._serialized_start=146
-  _globals['_MIRRORSFOLLOWREQUEST']._serialized_end=339
-  _globals['_MIRRORSFOLLOWRESPONSE']._serialized_start=341
-  _globals['_MIRRORSFOLLOWRESPONSE']._serialized_end=401
-  _globals['_MIRRORSAPPLYREQUEST']._serialized_start=404
-  _globals['_MIRRORSAPPLYREQUEST']._serialized_end=541
-  _globals['_MIRRORSAPPLYRESPONSE']._serialized_start=544
-  _globals['_MIRRORSAPPLYRESPONSE']._serialized_end=675
-  _globals['_MIRRORSSTATUSREQUEST']._serialized_start=677
-  _globals['_MIRRORSSTATUSREQUEST']._serialized_end=718
-  _globals['_MIRRORSSTATUSRESPONSE']._serialized_start=720
-  _globals['_MIRRORSSTATUSRESPONSE']._serialized_end=840
-  _globals['_MIRRORSPROMOTEREQUEST']._serialized_start=842
-  _globals['_MIRRORSPROMOTEREQUEST']._serialized_end=921
-  _globals['_MIRRORSPROMOTERESPONSE']._serialized_start=923
-  _globals['_MIRRORSPROMOTERESPONSE']._serialized_end=1026
-  _globals['_MIRRORSSETSUCCESSORREQUEST']._serialized_start=1028
-  _globals['_MIRRORSSETSUCCESSORREQUEST']._serialized_end=1109
-  _globals['_MIRRORSSETSUCCESSORRESPONSE']._serialized_start=1111
-  _globals['_MIRRORSSETSUCCESSORRESPONSE']._serialized_end=1177
-  _globals['_MIRRORSRENEWREQUEST']._serialized_start=1179
-  _globals['_MIRRORSRENEWREQUEST']._serialized_end=1240
-  _globals['_MIRRORSRENEWRESPONSE']._serialized_start=1242
-  _globals['_MIRRORSRENEWRESPONSE']._serialized_end=1264
-  _globals['_MIRRORSREADACCESSREQUEST']._serialized_start=1266
-  _globals['_MIRRORSREADACCESSREQUEST']._serialized_end=1334
-  _globals['_MIRRORSREADACCESSRESPONSE']._serialized_start=1337
-  _globals['_MIRRORSREADACCESSRESPONSE']._serialized_end=1475
-  _globals['_MIRRORSCOPYACCESSREQUEST']._serialized_start=1478
-  _globals['_MIRRORSCOPYACCESSREQUEST']._serialized_end=1637
-  _globals['_MIRRORSCOPYACCESSRESPONSE']._serialized_start=1639
-  _globals['_MIRRORSCOPYACCESSRESPONSE']._serialized_end=1666
-  _globals['_MIRRORS']._serialized_start=1669
-  _globals['_MIRRORS']._serialized_end=2365
+  _globals['_MIRRORSFOLLOWREQUEST']._serialized_start=177
+  _globals['_MIRRORSFOLLOWREQUEST']._serialized_end=370
+  _globals['_MIRRORSFOLLOWRESPONSE']._serialized_start=372
+  _globals['_MIRRORSFOLLOWRESPONSE']._serialized_end=432
+  _globals['_MIRRORSAPPLYREQUEST']._serialized_start=435
+  _globals['_MIRRORSAPPLYREQUEST']._serialized_end=572
+  _globals['_MIRRORSAPPLYRESPONSE']._serialized_start=575
+  _globals['_MIRRORSAPPLYRESPONSE']._serialized_end=706
+  _globals['_MIRRORSSTATUSREQUEST']._serialized_start=708
+  _globals['_MIRRORSSTATUSREQUEST']._serialized_end=749
+  _globals['_MIRRORSSTATUSRESPONSE']._serialized_start=751
+  _globals['_MIRRORSSTATUSRESPONSE']._serialized_end=871
+  _globals['_MIRRORSPROMOTEREQUEST']._serialized_start=873
+  _globals['_MIRRORSPROMOTEREQUEST']._serialized_end=952
+  _globals['_MIRRORSPROMOTERESPONSE']._serialized_start=954
+  _globals['_MIRRORSPROMOTERESPONSE']._serialized_end=1057
+  _globals['_MIRRORSSETSUCCESSORREQUEST']._serialized_start=1059
+  _globals['_MIRRORSSETSUCCESSORREQUEST']._serialized_end=1140
+  _globals['_MIRRORSSETSUCCESSORRESPONSE']._serialized_start=1142
+  _globals['_MIRRORSSETSUCCESSORRESPONSE']._serialized_end=1208
+  _globals['_MIRRORSRENEWREQUEST']._serialized_start=1210
+  _globals['_MIRRORSRENEWREQUEST']._serialized_end=1271
+  _globals['_MIRRORSRENEWRESPONSE']._serialized_start=1273
+  _globals['_MIRRORSRENEWRESPONSE']._serialized_end=1295
+  _globals['_MIRRORSREADACCESSREQUEST']._serialized_start=1297
+  _globals['_MIRRORSREADACCESSREQUEST']._serialized_end=1365
+  _globals['_MIRRORSREADACCESSRESPONSE']._serialized_start=1368
+  _globals['_MIRRORSREADACCESSRESPONSE']._serialized_end=1506
+  _globals['_MIRRORSCOPYACCESSREQUEST']._serialized_start=1509
+  _globals['_MIRRORSCOPYACCESSREQUEST']._serialized_end=1668
+  _globals['_MIRRORSCOPYACCESSRESPONSE']._serialized_start=1670
+  _globals['_MIRRORSCOPYACCESSRESPONSE']._serialized_end=1697
+  _globals['_MIRRORSREADGROUPSREQUEST']._serialized_start=1699
+  _globals['_MIRRORSREADGROUPSREQUEST']._serialized_end=1768
+  _globals['_MIRRORSREADGROUPSRESPONSE']._serialized_start=1770
+  _globals['_MIRRORSREADGROUPSRESPONSE']._serialized_end=1856
+  _globals['_MIRRORSCOPYGROUPSREQUEST']._serialized_start=1858
+  _globals['_MIRRORSCOPYGROUPSREQUEST']._serialized_end=1965
+  _globals['_MIRRORSCOPYGROUPSRESPONSE']._serialized_start=1967
+  _globals['_MIRRORSCOPYGROUPSRESPONSE']._serialized_end=2012
+  _globals['_MIRRORS']._serialized_start=2015
+  _globals['_MIRRORS']._serialized_end=2897
 # @@protoc_insertion_point(module_scope)

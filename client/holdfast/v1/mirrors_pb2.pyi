@@ -13,6 +13,7 @@ from google.protobuf.internal import containers as _containers
 from holdfast.v1 import access_pb2 as _access_pb2
 from holdfast.v1 import cache_pb2 as _cache_pb2
 from holdfast.v1 import changes_pb2 as _changes_pb2
+from holdfast.v1 import group_rules_pb2 as _group_rules_pb2
 from holdfast.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
@@ -497,3 +498,103 @@ class MirrorsCopyAccessResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MirrorsCopyAccessResponse: _TypeAlias = MirrorsCopyAccessResponse  # noqa: Y015
+
+@_typing.final
+class MirrorsReadGroupsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    WITHOUT_GROUPS_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
+    without_groups: _builtins.bool
+    """If true, the response has only the revision."""
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        without_groups: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "without_groups", b"without_groups"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorsReadGroupsRequest: _TypeAlias = MirrorsReadGroupsRequest  # noqa: Y015
+
+@_typing.final
+class MirrorsReadGroupsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REVISION_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """It changes whenever the groups do. The revisions of two clusters cannot be compared."""
+    @_builtins.property
+    def groups(self) -> _group_rules_pb2.GroupRules: ...
+    def __init__(
+        self,
+        *,
+        revision: _builtins.int = ...,
+        groups: _group_rules_pb2.GroupRules | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorsReadGroupsResponse: _TypeAlias = MirrorsReadGroupsResponse  # noqa: Y015
+
+@_typing.final
+class MirrorsCopyGroupsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    IF_REVISION_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
+    if_revision: _builtins.int
+    """The `revision` that ReadGroups returned here, before you asked the source. If it has changed since, a call that would
+    change something fails with CONDITION_FAILED and the field "if_revision".
+    """
+    @_builtins.property
+    def groups(self) -> _group_rules_pb2.GroupRules:
+        """The groups as the source returned them, at most 2 MB."""
+
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        if_revision: _builtins.int = ...,
+        groups: _group_rules_pb2.GroupRules | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "if_revision", b"if_revision", "namespace", b"namespace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorsCopyGroupsRequest: _TypeAlias = MirrorsCopyGroupsRequest  # noqa: Y015
+
+@_typing.final
+class MirrorsCopyGroupsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """The revision that the groups have here."""
+    def __init__(
+        self,
+        *,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorsCopyGroupsResponse: _TypeAlias = MirrorsCopyGroupsResponse  # noqa: Y015

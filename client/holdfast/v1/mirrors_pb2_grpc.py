@@ -37,7 +37,7 @@ class MirrorsStub(object):
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
     `copies`. Then call Follow.
     2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
-    at the source. Now and then, pass the source's ReadAccess to CopyAccess here.
+    at the source. Now and then, pass the source's ReadAccess to CopyAccess here, and its ReadGroups to CopyGroups.
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
     comes back.
 
@@ -91,6 +91,16 @@ class MirrorsStub(object):
                 request_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyAccessRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyAccessResponse.FromString,
                 _registered_method=True)
+        self.ReadGroups = channel.unary_unary(
+                '/holdfast.v1.Mirrors/ReadGroups',
+                request_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsReadGroupsRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsReadGroupsResponse.FromString,
+                _registered_method=True)
+        self.CopyGroups = channel.unary_unary(
+                '/holdfast.v1.Mirrors/CopyGroups',
+                request_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyGroupsRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyGroupsResponse.FromString,
+                _registered_method=True)
 
 
 class MirrorsServicer(object):
@@ -100,7 +110,7 @@ class MirrorsServicer(object):
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
     `copies`. Then call Follow.
     2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
-    at the source. Now and then, pass the source's ReadAccess to CopyAccess here.
+    at the source. Now and then, pass the source's ReadAccess to CopyAccess here, and its ReadGroups to CopyGroups.
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
     comes back.
 
@@ -188,6 +198,20 @@ class MirrorsServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReadGroups(self, request, context):
+        """Returns the namespace's groups of devices, with their values and changes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CopyGroups(self, request, context):
+        """Replaces the groups of a mirror that follows by those of its source. They take effect with a promotion.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_MirrorsServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -231,6 +255,16 @@ def add_MirrorsServicer_to_server(servicer, server):
                     request_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyAccessRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyAccessResponse.SerializeToString,
             ),
+            'ReadGroups': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadGroups,
+                    request_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsReadGroupsRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsReadGroupsResponse.SerializeToString,
+            ),
+            'CopyGroups': grpc.unary_unary_rpc_method_handler(
+                    servicer.CopyGroups,
+                    request_deserializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyGroupsRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyGroupsResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'holdfast.v1.Mirrors', rpc_method_handlers)
@@ -246,7 +280,7 @@ class Mirrors(object):
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
     `copies`. Then call Follow.
     2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
-    at the source. Now and then, pass the source's ReadAccess to CopyAccess here.
+    at the source. Now and then, pass the source's ReadAccess to CopyAccess here, and its ReadGroups to CopyGroups.
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
     comes back.
 
@@ -460,6 +494,60 @@ class Mirrors(object):
             '/holdfast.v1.Mirrors/CopyAccess',
             holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyAccessRequest.SerializeToString,
             holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyAccessResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadGroups(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Mirrors/ReadGroups',
+            holdfast_dot_v1_dot_mirrors__pb2.MirrorsReadGroupsRequest.SerializeToString,
+            holdfast_dot_v1_dot_mirrors__pb2.MirrorsReadGroupsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CopyGroups(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Mirrors/CopyGroups',
+            holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyGroupsRequest.SerializeToString,
+            holdfast_dot_v1_dot_mirrors__pb2.MirrorsCopyGroupsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -36,7 +36,7 @@ class MirrorsStub:
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
        `copies`. Then call Follow.
     2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
-       at the source. Now and then, pass the source's ReadAccess to CopyAccess here.
+       at the source. Now and then, pass the source's ReadAccess to CopyAccess here, and its ReadGroups to CopyGroups.
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
        comes back.
 
@@ -93,6 +93,10 @@ class MirrorsStub:
     """Returns the revocations that apply to the namespace, and its settings for auditing."""
     CopyAccess: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsCopyAccessRequest, _mirrors_pb2.MirrorsCopyAccessResponse]
     """Gives a mirror that follows the revocations and audit settings of its source. They stay in force after a promotion."""
+    ReadGroups: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsReadGroupsRequest, _mirrors_pb2.MirrorsReadGroupsResponse]
+    """Returns the namespace's groups of devices, with their values and changes."""
+    CopyGroups: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsCopyGroupsRequest, _mirrors_pb2.MirrorsCopyGroupsResponse]
+    """Replaces the groups of a mirror that follows by those of its source. They take effect with a promotion."""
 
 @_typing.type_check_only
 class MirrorsAsyncStub(MirrorsStub):
@@ -102,7 +106,7 @@ class MirrorsAsyncStub(MirrorsStub):
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
        `copies`. Then call Follow.
     2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
-       at the source. Now and then, pass the source's ReadAccess to CopyAccess here.
+       at the source. Now and then, pass the source's ReadAccess to CopyAccess here, and its ReadGroups to CopyGroups.
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
        comes back.
 
@@ -156,6 +160,10 @@ class MirrorsAsyncStub(MirrorsStub):
     """Returns the revocations that apply to the namespace, and its settings for auditing."""
     CopyAccess: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsCopyAccessRequest, _mirrors_pb2.MirrorsCopyAccessResponse]  # type: ignore[assignment]
     """Gives a mirror that follows the revocations and audit settings of its source. They stay in force after a promotion."""
+    ReadGroups: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsReadGroupsRequest, _mirrors_pb2.MirrorsReadGroupsResponse]  # type: ignore[assignment]
+    """Returns the namespace's groups of devices, with their values and changes."""
+    CopyGroups: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsCopyGroupsRequest, _mirrors_pb2.MirrorsCopyGroupsResponse]  # type: ignore[assignment]
+    """Replaces the groups of a mirror that follows by those of its source. They take effect with a promotion."""
 
 class MirrorsServicer(metaclass=_abc_1.ABCMeta):
     """Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
@@ -164,7 +172,7 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
        `copies`. Then call Follow.
     2. In a loop, read the mirror's clock, Take a page at the source, Apply it here (even if it is empty), and Confirm it
-       at the source. Now and then, pass the source's ReadAccess to CopyAccess here.
+       at the source. Now and then, pass the source's ReadAccess to CopyAccess here, and its ReadGroups to CopyGroups.
     3. To fail over, call Promote. Call SetSuccessor at the source beforehand if the source is alive, or else when it
        comes back.
 
@@ -264,5 +272,21 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_mirrors_pb2.MirrorsCopyAccessResponse, _abc.Awaitable[_mirrors_pb2.MirrorsCopyAccessResponse]]:
         """Gives a mirror that follows the revocations and audit settings of its source. They stay in force after a promotion."""
+
+    @_abc_1.abstractmethod
+    def ReadGroups(
+        self,
+        request: _mirrors_pb2.MirrorsReadGroupsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_mirrors_pb2.MirrorsReadGroupsResponse, _abc.Awaitable[_mirrors_pb2.MirrorsReadGroupsResponse]]:
+        """Returns the namespace's groups of devices, with their values and changes."""
+
+    @_abc_1.abstractmethod
+    def CopyGroups(
+        self,
+        request: _mirrors_pb2.MirrorsCopyGroupsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_mirrors_pb2.MirrorsCopyGroupsResponse, _abc.Awaitable[_mirrors_pb2.MirrorsCopyGroupsResponse]]:
+        """Replaces the groups of a mirror that follows by those of its source. They take effect with a promotion."""
 
 def add_MirrorsServicer_to_server(servicer: MirrorsServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -13,11 +13,11 @@ from holdfast_worker.mirror.side import Side
 ATTEMPTS: Final = 10
 """How often a copy is tried. The jobs of all mirrors of a source race for the same table."""
 HAS_ACCESS: Final = "has_access"
-"""The detail of a job's progress that says whether its last copy was complete."""
+"""The detail of a job's progress that says whether its last copy of these and of the groups was complete."""
 NOT_COPIED: Final = (
-    "may lack its source's revocations and `auth namespace` settings, so revoked devices may work here after"
-    " a failover until you revoke them again. They are copied once the source and the worker run 0.8.0 and"
-    " this cluster is finalized"
+    "may lack its source's revocations, `auth namespace` settings and groups. After a failover, revoked"
+    " devices may work here until you revoke them again, and new devices get no defaults until you apply the"
+    " groups. They are copied once the source and the worker run 0.8.0 and this cluster is finalized"
 )
 
 

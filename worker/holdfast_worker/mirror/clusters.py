@@ -12,6 +12,7 @@ from holdfast.client import Client
 from holdfast.errors import HoldfastError, MethodNotSupportedError
 
 from holdfast_worker.mirror.access import NOT_COPIED, copy_access
+from holdfast_worker.mirror.groups import copy_groups
 from holdfast_worker.mirror.side import KIND, Settings, Side
 from holdfast_worker.procedures import ObstacleError, Tracker
 
@@ -56,10 +57,11 @@ class Clusters:
             error.message = f"the source {name}: {error.message}"
             raise
 
-    async def copy_access(self, source: Side, mirror: Side) -> None:
-        """Copies the source's revocations and audit settings, or warns that an upgrade must end first."""
+    async def copy_rules(self, source: Side, mirror: Side) -> None:
+        """Copies the source's revocations, audit settings and groups, or warns that an upgrade must end."""
         try:
             await copy_access(source, mirror)
+            await copy_groups(source, mirror)
         except MethodNotSupportedError as error:
             self.note(f"warning: {mirror.namespace} {NOT_COPIED}: {error}")
 

@@ -21,6 +21,7 @@ from holdfast.v1.placement_pb2 import Namespace
 
 from holdfast_worker.destinations import Cluster
 from holdfast_worker.mirror.access import HAS_ACCESS, Versions, copy_access
+from holdfast_worker.mirror.groups import Revisions, copy_groups
 from holdfast_worker.mirror.pages import Pace, Pages
 from holdfast_worker.mirror.side import Role, Settings, Side, consumer_in, lag_s
 from holdfast_worker.run import RetryError, Run, StoppedError
@@ -56,6 +57,7 @@ class _Job:
         self._has_seen_consumer, self._copied_again_at = False, math.inf
         self._is_copying = True
         self._access: Versions | None = None
+        self._groups: Revisions | None = None
 
     async def work(self) -> None:
         if await self._is_following():
@@ -148,7 +150,8 @@ class _Job:
         assert ours is not None, "it follows"
         assert theirs is not None, "it has the consumer"
         pace, problem = Pace.of(theirs), next(iter(pages.problems.values()), self._fenced(theirs.mirror))
-        problem, status = await self._copy_access(source, problem), None
+        problem = await self._copy_access(source, problem)
+        problem, status = await self._copy_groups(source, problem), None
         try:
             # A cluster without its placement leader counts no shards.
             if theirs.shards and ours.shards and (changes := differences(theirs, ours)):
@@ -173,6 +176,18 @@ class _Job:
             return problem or f"the source's revocations and audit settings are not copied: {failure}"
         return problem
 
+    async def _copy_groups(self, source: Side, problem: str) -> str:
+        """Copies the source's groups, and returns `problem`, or else why they are not copied."""
+        try:
+            self._groups = await copy_groups(source, self._mirror, self._groups)
+        except MethodNotSupportedError:
+            self._groups = None
+        except HoldfastError as failure:
+            if not retry.is_transient(failure.reason):
+                self._groups = None
+            return problem or f"the source's groups are not copied: {failure}"
+        return problem
+
     def _report(
         self, source: Namespace, backlog: Backlog, status: MirrorsStatusResponse | None, problem: str
     ) -> None:
@@ -194,7 +209,7 @@ class _Job:
             details={
                 "lag_keys": lag_keys,
                 "problem": problem or overflow,
-                HAS_ACCESS: self._access is not None,
+                HAS_ACCESS: None not in (self._access, self._groups),
             },
         )
 

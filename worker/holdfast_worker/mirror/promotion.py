@@ -46,7 +46,8 @@ class Mirror:
         source: The source, or None if it is unreachable or unknown.
         is_drained: Whether the mirror has all of the source's writes.
         is_fenced: Whether the source refuses writes.
-        is_access_checked: Whether this command has copied the source's revocations, or said why it cannot.
+        is_access_checked: Whether this command has copied the source's revocations and groups, or said why
+            it cannot.
         ranges: How complete each range was at the promotion. Empty for a source that accepts writes again.
         storing: In a handover, the source's consumers that write to a database.
         positions: The write-behind positions to store in `Settings.positions`.
@@ -211,13 +212,13 @@ async def _hand_over(clusters: Clusters, mirrors: list[Mirror]) -> None:
 
     Draining once before the fence keeps the time without writes short.
     """
-    await _copy_access(clusters, mirrors)
+    await _copy_rules(clusters, mirrors)
     await for_all(map(_drain, mirrors))
     try:
         await for_all(map(_fence, mirrors))
         await for_all(map(_drain, mirrors))
         await for_all(map(_wait_until_stored, mirrors))
-        await _copy_access(clusters, mirrors)
+        await _copy_rules(clusters, mirrors)
     except (HoldfastError, UnfinishedError) as error:
         if (
             isinstance(error, HoldfastError) and error.field == "role"
@@ -232,10 +233,10 @@ async def _hand_over(clusters: Clusters, mirrors: list[Mirror]) -> None:
         each.is_drained = each.is_fenced = each.is_access_checked = True
 
 
-async def _copy_access(clusters: Clusters, mirrors: list[Mirror]) -> None:
+async def _copy_rules(clusters: Clusters, mirrors: list[Mirror]) -> None:
     for mirror in mirrors:  # one at a time, because they change the same table
         assert mirror.source is not None, "it was checked"
-        await clusters.copy_access(mirror.source, mirror.here)
+        await clusters.copy_rules(mirror.source, mirror.here)
 
 
 async def _drain(mirror: Mirror) -> None:
@@ -269,7 +270,7 @@ async def _promote(clusters: Clusters, mirror: Mirror, *, force: bool) -> None:
             mirror.is_fenced = not await fence_old_primary(mirror.source, here, stored.settings)
         if mirror.source.incarnation == stored.settings.incarnation:  # a rebuilt one may have lost some
             with suppress(HoldfastError):  # --force accepts the loss of what has not arrived
-                await clusters.copy_access(mirror.source, here)
+                await clusters.copy_rules(mirror.source, here)
                 mirror.is_access_checked = True
     has_access = mirror.is_access_checked or (stored is not None and is_copied(stored.entry))
     if mirror.is_following and not has_access:

@@ -13,12 +13,14 @@ from typing import Any, Final, NamedTuple
 
 from holdfast._shared.jobs import entries
 from holdfast._shared.jobs.records import Job
+from holdfast._shared.text import count_text
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1.mirrors_pb2 import MirrorsFollowRequest
 from holdfast.v1.placement_pb2 import CreateNamespaceRequest, Namespace, SetNamespaceRequest
 from holdfast.v1.types_pb2 import Consumer
 
 from holdfast_worker.mirror.clusters import Clusters, Stored, for_all, refusal
+from holdfast_worker.mirror.groups import count_groups
 from holdfast_worker.mirror.side import KIND, Role, Settings, Side, consumer_in, lag_s
 from holdfast_worker.procedures import ProcedureError
 
@@ -238,7 +240,9 @@ async def _make_mirror(clusters: Clusters, pair: _Pair, options: MirrorOptions, 
         timeout_s=source.at_least(STEP_S),
     )
     await _follow(pair, consumer_id=consumer.id, overwrite=overwrites)
-    await clusters.copy_access(source, pair.here)
+    if not pair.is_following and (count := await count_groups(pair.here)):
+        clusters.note(f"{pair.here.namespace}: the source's groups replace its {count_text(count, 'group')}")
+    await clusters.copy_rules(source, pair.here)
 
 
 async def _follow(

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import reduce
 from typing import Any
 
+from holdfast._shared.documents.groups import Groups
 from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast._shared.text import size_text
 from holdfast.errors import HoldfastError, error
@@ -14,6 +15,7 @@ from holdfast.shardmap import Replica, ShardMap
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.v1 import placement_pb2 as pb
 from holdfast.v1 import types_pb2
+from holdfast.v1.group_rules_pb2 import GroupRules
 
 from holdfast_node import limits
 from holdfast_node.cache.policy import EXPIRING_POLICY, Consumer, Eviction
@@ -205,6 +207,14 @@ def requested_namespace(message: pb.Namespace, level: int) -> Namespace:
         uncompressed=message.uncompressed,
         indexed_paths=tuple(message.indexed_paths),
     )
+
+
+def requested_groups(message: GroupRules) -> Groups:
+    """Returns the groups of a restore or a mirror. The placement group checks their rules."""
+    try:
+        return Groups.of(message)
+    except ValueError:
+        raise messages.invalid("groups", "are damaged: a change has an unknown state") from None
 
 
 def _limits_set(message: types_pb2.NamespaceLimits, field: str) -> dict[str, int]:

@@ -48,7 +48,7 @@ from holdfast_node.rpc.placement import convert as placement_convert
 TIMEOUT_S = 10.0
 """How long a forwarded call may take if its caller has set no deadline."""
 CONFIRMED_WITHIN_S = 1.0
-_READS = ("Get", "List", "Explain", "Status")
+_READS = ("Get", "List", "Read", "Explain", "Status")
 """The name prefixes of methods that change nothing."""
 _NAMING = frozenset(("AddNode", "SetNode", "CreateNamespace", "SetUser", "SetRole"))
 """The methods that store names, labels or prefixes that other users can list."""

@@ -6,6 +6,7 @@ import itertools
 
 import pytest
 from holdfast._shared.device_rules import DeviceRules
+from holdfast._shared.documents.groups import GroupRule, Groups
 from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
@@ -266,3 +267,22 @@ def test_a_running_group_of_a_namespace_that_was_created_again_is_no_survivor():
     """Its keys were deleted, however fresh it can prove them."""
     outcome = outcome_of(survey(1, held(shard(2, (1,))), shards=(shard(5, (3,)),)))
     assert (outcome.kept, sources(outcome)) == ([], [(b"", b"", None)])
+
+
+def test_groups_come_from_whoever_has_the_newest_and_supersede_every_copy():
+    """A shard may be ahead of the only placement replica."""
+    outcome = outcome_of(
+        survey(
+            1, placement_replica(level=9, groups_revision=4), held(shard(2)), groups_revisions={"default": 4}
+        ),
+        survey(2, held(shard(2)), groups_revisions={"default": 3 * JUMP, "deleted": 1}),
+        survey(3, held(shard(2)), groups_revisions={"default": 5}),
+    )
+    newest = Groups((GroupRule("g", values='{"a":1}', number=1, revision=2),), 3 * JUMP, is_adopted=True)
+
+    assert outcome.holders_of_groups() == {"default": 2, "deleted": 2}
+    ((name, groups),) = new_cluster(
+        outcome, ATTEMPT, 1, {"default": newest, "deleted": newest}
+    ).state.groups.items()
+    assert (name, groups.is_adopted, groups.by_name["g"].present_values) == ("default", True, {"a": 1})
+    assert groups.revision == groups.rules[0].revision > 4 * JUMP

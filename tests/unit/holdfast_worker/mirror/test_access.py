@@ -8,12 +8,17 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 from holdfast.errors import Reason, error
-from holdfast.v1.mirrors_pb2 import MirrorsReadAccessResponse, MirrorsStatusResponse
+from holdfast.v1.mirrors_pb2 import (
+    MirrorsReadAccessResponse,
+    MirrorsReadGroupsResponse,
+    MirrorsStatusResponse,
+)
 from holdfast.v1.placement_pb2 import Namespace
 from holdfast_cli.mirror import status
 from holdfast_worker.destinations import Cluster
 from holdfast_worker.mirror import job, promotion
 from holdfast_worker.mirror.access import Versions, copy_access
+from holdfast_worker.mirror.groups import Revisions, copy_groups
 from holdfast_worker.mirror.side import Role, Settings
 
 SETTINGS = Settings("eu", "eu", consumer="mirror-us", consumer_id=7, incarnation=1, successor="us")
@@ -26,6 +31,7 @@ def side(description, version=1):
     found.describe.return_value = description
     found.status.return_value = MirrorsStatusResponse(ranges=[{"is_copied": True}])
     found.admin.mirrors_read_access.return_value = MirrorsReadAccessResponse(version=version)
+    found.admin.mirrors_read_groups.return_value = MirrorsReadGroupsResponse(revision=version)
     return found
 
 
@@ -35,6 +41,17 @@ def test_a_change_on_either_side_is_copied_over(theirs, ours, copies):
 
     assert asyncio.run(copy_access(side(THEIRS, theirs), mirror, Versions(1, 1))) == (theirs, ours)
     assert mirror.admin.mirrors_copy_access.await_count == copies
+    assert asyncio.run(copy_groups(side(THEIRS, theirs), mirror, Revisions(1, 1))).source == theirs
+    assert mirror.admin.mirrors_copy_groups.await_count == copies
+
+
+def test_a_source_from_before_groups_has_none():
+    source, mirror = side(THEIRS), side(OURS)
+    source.admin.mirrors_read_groups.side_effect = error(Reason.INVALID, "unknown", field="method")
+
+    asyncio.run(copy_groups(source, mirror))
+
+    assert not mirror.admin.mirrors_copy_groups.await_args.args[0].groups.ByteSize()
 
 
 def reported(monkeypatch, failure):

@@ -58,6 +58,7 @@ def test_a_copy_that_starts_over_names_the_queue_size(was_copied, monkeypatch):
     """Under enough load it never ends, and its progress stays at nothing."""
     monkeypatch.setattr(job, "STATS_S", 0)
     monkeypatch.setattr(job, "copy_access", AsyncMock(return_value=1))
+    monkeypatch.setattr(job, "copy_groups", AsyncMock(return_value=1))
     reports = []
     theirs = Namespace(consumers=[OURS[0] | {"figures": {"copying_shards": 1}}])
     ours = Namespace(mirror={"role": Role.ROLE_FOLLOWING, "incarnation": 1, "consumer_id": 7})
