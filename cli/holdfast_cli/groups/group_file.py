@@ -54,7 +54,7 @@ def read(file: Path) -> list[Group]:
     try:
         text = read_text(sys.stdin.buffer if str(file) == "-" else file, bytes_max=BYTES_MAX)
         groups = _groups(_toml(text) if is_toml else _json(text))
-    except (TextFileError, json_document.JsonError, tomllib.TOMLDecodeError) as error:
+    except (TextFileError, json_document.JsonError) as error:
         raise click.UsageError(f"{file}: {error}") from None
     except _MistakeError as error:
         position = "" if is_toml or not error.place else f"{json_document.position_of(text, error.place)}: "
@@ -68,8 +68,10 @@ def _toml(text: str) -> Any:
         return tomllib.loads(text, parse_float=Number)
     except RecursionError:
         raise _MistakeError((), f"it has more than {json_document.LEVELS_MAX} levels") from None
-    except tomllib.TOMLDecodeError:
-        raise
+    except tomllib.TOMLDecodeError as error:
+        place = re.search(r"at line (\d+)", str(error))
+        line = text.split("\n")[int(place[1]) - 1 if place else -1]
+        raise _MistakeError((), f"not TOML: {error}, in {line[:60]!r}") from None
     except ValueError:
         raise _MistakeError((), "a number has too many digits: put it in quotes") from None
 
