@@ -21,10 +21,11 @@ def rows(device: str, kept: dict[str, Fields], current: Device | None) -> list[F
 
 
 def made_by(row: Fields) -> str:
-    """Describes the user and the rollout that made a change, as far as they are known."""
-    name = row.get("rollout")
-    rollout = name and f"(rollout {patches.printable(name)}{', taken back' * row['taken_back']})"
-    return " ".join(filter(None, (row.get("author"), rollout)))
+    """Describes the user, the group and the rollout behind a change, as far as they are known."""
+    causes = [f"{kind} {row[kind]}" for kind in ("group", "rollout") if row.get(kind)]
+    causes += ["taken back"] if row.get("taken_back") else []
+    details = patches.printable(f"({', '.join(causes)})") if causes else ""
+    return " ".join(filter(None, (row.get("author"), details)))
 
 
 def _write(change: Fields) -> history.Write:

@@ -1218,7 +1218,9 @@ type DeviceFieldChange struct {
 	// The rollout that made this change. Empty if no rollout did, or if the write has been dropped from the history.
 	Rollout string `protobuf:"bytes,8,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	// True if the rollout was reverting its value, after an abort or an undo.
-	TakenBack     bool `protobuf:"varint,9,opt,name=taken_back,json=takenBack,proto3" json:"taken_back,omitempty"`
+	TakenBack bool `protobuf:"varint,9,opt,name=taken_back,json=takenBack,proto3" json:"taken_back,omitempty"`
+	// The group whose default the new value is. Empty if it is none, or if the write has been dropped from the history.
+	Group         string `protobuf:"bytes,10,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1314,6 +1316,13 @@ func (x *DeviceFieldChange) GetTakenBack() bool {
 		return x.TakenBack
 	}
 	return false
+}
+
+func (x *DeviceFieldChange) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
 }
 
 type DevicesImportRequest struct {
@@ -4115,7 +4124,7 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\"f\n" +
 	"\x16DevicesHistoryResponse\x128\n" +
 	"\achanges\x18\x01 \x03(\v2\x1e.holdfast.v1.DeviceFieldChangeR\achanges\x12\x12\n" +
-	"\x04more\x18\x02 \x01(\bR\x04more\"\xf9\x01\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\"\x8f\x02\n" +
 	"\x11DeviceFieldChange\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x17\n" +
 	"\atime_ms\x18\x02 \x01(\x04R\x06timeMs\x12\x16\n" +
@@ -4126,7 +4135,9 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\bprevious\x18\a \x01(\tR\bprevious\x12\x18\n" +
 	"\arollout\x18\b \x01(\tR\arollout\x12\x1d\n" +
 	"\n" +
-	"taken_back\x18\t \x01(\bR\ttakenBack\"\x92\x02\n" +
+	"taken_back\x18\t \x01(\bR\ttakenBack\x12\x14\n" +
+	"\x05group\x18\n" +
+	" \x01(\tR\x05group\"\x92\x02\n" +
 	"\x14DevicesImportRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x127\n" +

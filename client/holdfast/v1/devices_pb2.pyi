@@ -538,6 +538,7 @@ class DeviceFieldChange(_message.Message):
     PREVIOUS_FIELD_NUMBER: _builtins.int
     ROLLOUT_FIELD_NUMBER: _builtins.int
     TAKEN_BACK_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The revision of the write. Fields that were changed by the same write share it."""
     time_ms: _builtins.int
@@ -556,6 +557,8 @@ class DeviceFieldChange(_message.Message):
     """The rollout that made this change. Empty if no rollout did, or if the write has been dropped from the history."""
     taken_back: _builtins.bool
     """True if the rollout was reverting its value, after an abort or an undo."""
+    group: _builtins.str
+    """The group whose default the new value is. Empty if it is none, or if the write has been dropped from the history."""
     def __init__(
         self,
         *,
@@ -568,10 +571,11 @@ class DeviceFieldChange(_message.Message):
         previous: _builtins.str = ...,
         rollout: _builtins.str = ...,
         taken_back: _builtins.bool = ...,
+        group: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["author", b"author", "path", b"path", "previous", b"previous", "revision", b"revision", "rollout", b"rollout", "section", b"section", "taken_back", b"taken_back", "time_ms", b"time_ms", "value", b"value"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["author", b"author", "group", b"group", "path", b"path", "previous", b"previous", "revision", b"revision", "rollout", b"rollout", "section", b"section", "taken_back", b"taken_back", "time_ms", b"time_ms", "value", b"value"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.device_values import record_in
-from holdfast._shared.documents import patches
+from holdfast._shared.documents import marks, patches
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.inheritance import FALLBACK, Inheritance
 from holdfast._shared.documents.section import Stamp
+from holdfast._shared.documents.selection import DAMAGE
 from holdfast.errors import HoldfastError
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
@@ -20,8 +22,8 @@ _UNKNOWN_REVISION: Final = 1 << 63
 Row = dict[str, Any]
 """One changed field, with the keys revision, time_ms, section, path and value.
 
-If the shard still has the write, there are also author and previous, and if a rollout made that write,
-rollout and taken_back.
+If the shard still has the write, there are also author and previous. If a rollout made that write, there are
+rollout and taken_back, and if the new value is a default, there is group.
 """
 Stamped = tuple[dict[str, Any], Mapping[str, Stamp]]
 """The values of a section, and their stamps by JSON Pointer."""
@@ -80,28 +82,49 @@ def _of_section(
 def _of_write(device: str, name: str, write: Write) -> Iterator[Row]:
     before, after = _document(device, write.previous), _document(device, write.value)
     old, new = patches.fields(before.values(name)), patches.fields(after.values(name))
-    rollouts = _rollouts(before, after) if name == "desired" else {}
+    causes = _causes(before, after, new) if name == "desired" else {}
     times = getattr(after.record, name).times_ms
     time_ms = after.record.created_ms + times[-1] if times else write.stamp_ms or None
     for path in old | new:
         if not patches.is_identical(old.get(path), new.get(path)):
             row = _row(write.revision, time_ms, name, patches.pointer(path), new.get(path))
             row |= {"author": write.author, "previous": old.get(path)}
-            yield row | rollouts.get(path, {})
+            yield row | causes.get(path, {})
 
 
-def _rollouts(before: Document, after: Document) -> dict[patches.Path, Row]:
-    """Returns, for each field path, the rollout that changed it. Fields changed by hand are omitted."""
+def _causes(before: Document, after: Document, values: Container[patches.Path]) -> dict[patches.Path, Row]:
+    """Returns, for each field, the rollout that changed it and the group whose default it now has.
+
+    `values` are the fields that have a value afterwards. Fields that were changed by hand are omitted.
+    """
     if before.record.desired.json == after.record.desired.json:
         return {}
+    try:
+        notes = Inheritance.of(after.record)
+    except DAMAGE:
+        raise after.foreign() from None
+    causes: dict[patches.Path, Row] = {}
+    for path, mark, is_taken_back in _moved_marks(before, after):
+        is_own = path in notes.unset or (path in values and path not in notes.inherited)
+        if not (mark.group and is_own):  # any write may withdraw a trial record in passing
+            causes[path] = {"rollout": mark.name, "taken_back": is_taken_back}
+    for path, group in notes.inherited.items():
+        if group != FALLBACK:
+            causes[path] = causes.get(path, {}) | {"group": group}
+    return causes
+
+
+def _moved_marks(before: Document, after: Document) -> Iterator[tuple[patches.Path, marks.Mark, bool]]:
+    """Yields the fields that rollouts have taken back in a write (True), and then those that they have given.
+
+    A rollout that merely holds a field before and after the write has not changed it.
+    """
     withdrawn = {mark.id for mark in after.record.marks if mark.withdrawn}
-    taken_back = {path: mark for path, mark in before.holders().items() if mark.id in withdrawn}
-    earlier = {mark.id for mark in before.record.marks if not mark.withdrawn}
-    joined = {path: mark for path, mark in after.holders().items() if mark.id not in earlier}
-    return {
-        path: {"rollout": mark.name, "taken_back": mark.id in withdrawn}
-        for path, mark in (after.holders() | taken_back | joined).items()
-    }
+    yield from ((path, mark, True) for path, mark in before.holders().items() if mark.id in withdrawn)
+    held = {(it.id, path) for it in before.record.marks if not it.withdrawn for path in marks.paths_of(it)}
+    for path, mark in after.holders().items():
+        if not mark.withdrawn and (mark.id, path) not in held:
+            yield path, mark, False
 
 
 def _of_stamps(name: str, current: Stamped, before: int) -> list[Row]:

@@ -4,7 +4,8 @@ import { RolloutName } from "./cells.js";
 
 const PAGE_ROWS = 10;
 
-function Author({ row: { author, rollout, takenBack }, namespace }) {
+function Author({ row: { author, group, rollout, takenBack }, namespace }) {
+  if (!rollout && group) return html`<${Text} value=${author ? `${author}, group ${group}` : `group ${group}`} />`;
   if (!rollout) return author ? html`<${Text} value=${author} />` : html`<span class="absent">not known</span>`;
   return html`<${RolloutName} namespace=${namespace} name=${rollout} />${takenBack && ", taken back"}`;
 }
