@@ -276,6 +276,9 @@ class ClusterStore:
             self._runs[self.namespace] = until, run
         return run
 
+    def old_groups(self) -> Groups:
+        return self._context.old_groups(self.namespace)
+
     def place_of(self, key: bytes) -> bytes:
         units = self._context.routing.hashed_by(self.namespace)
         return key if units is None else units.placed(key)

@@ -86,6 +86,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.reachability import Reachability
 from holdfast_node.requests.stages import REPLICATE, Stages
+from holdfast_node.rollouts.adoption import Adoption
 from holdfast_node.rollouts.reviews import Reviews
 from holdfast_node.rollouts.service import RolloutsService
 from holdfast_node.rollouts.survey import ShardSurvey
@@ -549,6 +550,7 @@ class NodeParts:
         rollouts = RolloutsService(context, self._core, devices.store, devices.group_store, create_namespace)
         self._core.leader_chores.append(Reviews(context, self._core, leader, devices).start_if_due)
         rollouts.add_steps_to(devices.writer)
+        adoption = Adoption(context, self._core, leader, devices)
         for_devices = devices.methods()
         methods = [
             *for_devices,
@@ -571,7 +573,7 @@ class NodeParts:
             *TracingService(context, self._core, self._forwarder).methods(),
             *reflection.methods(),
         ]
-        others = device_guards(self._core, devices.store), cordons.guards()
+        others = device_guards(self._core, devices.store), cordons.guards(), adoption.guards()
         methods = guarded(methods, jobs.guards(), tables.guards(), queues.guards(), *others)
         checks = health_service.methods(self._health, methods)
         main_handlers = Handlers(context, config, methods + checks, leader.check_majority)

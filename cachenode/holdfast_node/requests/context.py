@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from holdfast._shared.documents.groups import NO_GROUPS, Groups
 from holdfast._shared.floor import LEVEL_MIN
 from holdfast._shared.text import group_text
 from holdfast.errors import HoldfastError, Reason, error
@@ -70,6 +71,8 @@ class NodeContext:
             that by raising HoldfastError.
         start_device_calls: Passes a batch's device calls to their writer (devices/writer.py). It returns, for
             each shard, what the batch's reads must wait for.
+        old_groups: Returns the groups that a namespace's standing rollouts serve until the upgrade is
+            finalized (rollouts/adoption.py).
         authorizer: Decides who may do what.
         is_node_proof: Returns whether a member has sent this hash in its hello (see `Caller`).
         direct_address: The address at which clients reach the direct path, or '' if it is off.
@@ -99,6 +102,7 @@ class NodeContext:
     stored: tuple[tuple[str, bytes], ...] = ()
     range_guards: list[Callable[[Shard, KeyRange], None]] = field(default_factory=list)
     check_reserved_keys: Callable[[Any, Shard, Op], None] = lambda *_: None
+    old_groups: Callable[[str], Groups] = lambda _: NO_GROUPS
     start_device_calls: Callable[[Any, dict[Shard, list[Op]]], dict[Shard, PrecedingWrites]] = field(
         init=False
     )

@@ -238,7 +238,7 @@ def decoded(outlines: Iterable[Record]) -> list[Record]:
     return [each for each in outlines if _completed(each) is not None]
 
 
-def _record(entry: Entry) -> Record | None:
+def record_of(entry: Entry) -> Record | None:
     record = _outline(entry)
     return record if record is not None and _completed(record) is not None else None
 
@@ -302,7 +302,7 @@ class Records:
         if not revision:
             return None
         entry = entry_of(f"{self._namespace}/{name}", revision, definition, None, None)
-        return _record(entry._replace(state=(await self._read(STATES, name))[0]))
+        return record_of(entry._replace(state=(await self._read(STATES, name))[0]))
 
     async def get(self, name: str) -> Record:
         if (record := await self.find(name)) is None:

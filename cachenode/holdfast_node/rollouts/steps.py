@@ -46,6 +46,7 @@ class DeviceStep(Write):
     """The step of one device. It never creates a document, and has no effect after a later step."""
 
     needs_primary = False
+    sets_values = is_step = True
     _first_revision: int | None = None
 
     def __init__(self, request: cache.DeviceStep, allow: Allow) -> None:

@@ -39,6 +39,7 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.other_nodes import NodeReply, ask_nodes
+from holdfast_node.rollouts.old_jobs import frozen_problems
 from holdfast_node.rpc.placement.convert import known_namespaces
 from holdfast_node.rpc.placement.service import PlacementService
 from holdfast_node.run_in_slices import collect_in_slices
@@ -346,7 +347,10 @@ class Gatherer:
             try:
                 async with asyncio.timeout(ANSWER_S):
                     stored = await jobs.read_jobs(self._store(JOBS_NAMESPACE, self._call()))
-                self._job_problems = list(jobs.job_problems(stored))
+                self._job_problems = [
+                    *jobs.job_problems(stored),
+                    *frozen_problems(stored.entries, self._core),
+                ]
             except (HoldfastError, TimeoutError):
                 pass
             except Exception:  # tenants write these records, so they must not end the node

@@ -284,6 +284,70 @@ func (x *DeviceRecord) GetInheritance() *DeviceRecord_Inheritance {
 	return nil
 }
 
+// The fields that a DeviceRecord.Mark with `standing` has besides those of today's marks. See old_marks.py.
+type OldMark struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A JSON array with [path, value] for each default that does not apply, because the device has its own.
+	Covered string `protobuf:"bytes,16,opt,name=covered,proto3" json:"covered,omitempty"`
+	// If false, a default that `fields` and `desired` both lack may have been unset for this device.
+	KnowsUnsets bool `protobuf:"varint,17,opt,name=knows_unsets,json=knowsUnsets,proto3" json:"knows_unsets,omitempty"`
+	// A checksum of each label that its group selects by. A device that lacks one gets no covered default.
+	Labels        []uint32 `protobuf:"fixed32,22,rep,packed,name=labels,proto3" json:"labels,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OldMark) Reset() {
+	*x = OldMark{}
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OldMark) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OldMark) ProtoMessage() {}
+
+func (x *OldMark) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OldMark.ProtoReflect.Descriptor instead.
+func (*OldMark) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_device_record_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *OldMark) GetCovered() string {
+	if x != nil {
+		return x.Covered
+	}
+	return ""
+}
+
+func (x *OldMark) GetKnowsUnsets() bool {
+	if x != nil {
+		return x.KnowsUnsets
+	}
+	return false
+}
+
+func (x *OldMark) GetLabels() []uint32 {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
 // What a node asks of a shard in Scan.device_search. ScanPage.device_tally is then a DevicesCountResponse.
 type DeviceSearch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -309,7 +373,7 @@ type DeviceSearch struct {
 
 func (x *DeviceSearch) Reset() {
 	*x = DeviceSearch{}
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[1]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -321,7 +385,7 @@ func (x *DeviceSearch) String() string {
 func (*DeviceSearch) ProtoMessage() {}
 
 func (x *DeviceSearch) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[1]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -334,7 +398,7 @@ func (x *DeviceSearch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSearch.ProtoReflect.Descriptor instead.
 func (*DeviceSearch) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_device_record_proto_rawDescGZIP(), []int{1}
+	return file_holdfast_v1_device_record_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *DeviceSearch) GetSelection() *DeviceSelection {
@@ -412,7 +476,7 @@ type DeviceRecord_Section struct {
 
 func (x *DeviceRecord_Section) Reset() {
 	*x = DeviceRecord_Section{}
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[2]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -424,7 +488,7 @@ func (x *DeviceRecord_Section) String() string {
 func (*DeviceRecord_Section) ProtoMessage() {}
 
 func (x *DeviceRecord_Section) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[2]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -503,7 +567,7 @@ type DeviceRecord_Receipt struct {
 
 func (x *DeviceRecord_Receipt) Reset() {
 	*x = DeviceRecord_Receipt{}
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[3]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -515,7 +579,7 @@ func (x *DeviceRecord_Receipt) String() string {
 func (*DeviceRecord_Receipt) ProtoMessage() {}
 
 func (x *DeviceRecord_Receipt) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[3]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -621,7 +685,7 @@ type DeviceRecord_Mark struct {
 
 func (x *DeviceRecord_Mark) Reset() {
 	*x = DeviceRecord_Mark{}
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[4]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -633,7 +697,7 @@ func (x *DeviceRecord_Mark) String() string {
 func (*DeviceRecord_Mark) ProtoMessage() {}
 
 func (x *DeviceRecord_Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[4]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -794,7 +858,7 @@ type DeviceRecord_Trial struct {
 
 func (x *DeviceRecord_Trial) Reset() {
 	*x = DeviceRecord_Trial{}
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[5]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -806,7 +870,7 @@ func (x *DeviceRecord_Trial) String() string {
 func (*DeviceRecord_Trial) ProtoMessage() {}
 
 func (x *DeviceRecord_Trial) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[5]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -904,7 +968,7 @@ type DeviceRecord_Connection struct {
 
 func (x *DeviceRecord_Connection) Reset() {
 	*x = DeviceRecord_Connection{}
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[6]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -916,7 +980,7 @@ func (x *DeviceRecord_Connection) String() string {
 func (*DeviceRecord_Connection) ProtoMessage() {}
 
 func (x *DeviceRecord_Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[6]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1003,7 +1067,7 @@ type DeviceRecord_Intents struct {
 
 func (x *DeviceRecord_Intents) Reset() {
 	*x = DeviceRecord_Intents{}
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[7]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1015,7 +1079,7 @@ func (x *DeviceRecord_Intents) String() string {
 func (*DeviceRecord_Intents) ProtoMessage() {}
 
 func (x *DeviceRecord_Intents) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[7]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1074,7 +1138,7 @@ type DeviceRecord_Inheritance struct {
 
 func (x *DeviceRecord_Inheritance) Reset() {
 	*x = DeviceRecord_Inheritance{}
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[8]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1086,7 +1150,7 @@ func (x *DeviceRecord_Inheritance) String() string {
 func (*DeviceRecord_Inheritance) ProtoMessage() {}
 
 func (x *DeviceRecord_Inheritance) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[8]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1155,7 +1219,7 @@ type DeviceRecord_Intents_Erasure struct {
 
 func (x *DeviceRecord_Intents_Erasure) Reset() {
 	*x = DeviceRecord_Intents_Erasure{}
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[9]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1167,7 +1231,7 @@ func (x *DeviceRecord_Intents_Erasure) String() string {
 func (*DeviceRecord_Intents_Erasure) ProtoMessage() {}
 
 func (x *DeviceRecord_Intents_Erasure) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_device_record_proto_msgTypes[9]
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1319,7 +1383,11 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\t_heard_msB\x0e\n" +
 	"\f_row_versionB\x0f\n" +
 	"\r_row_revisionB\x0e\n" +
-	"\f_row_deletedJ\x04\b\a\x10\b\"\xf7\x01\n" +
+	"\f_row_deletedJ\x04\b\a\x10\b\"^\n" +
+	"\aOldMark\x12\x18\n" +
+	"\acovered\x18\x10 \x01(\tR\acovered\x12!\n" +
+	"\fknows_unsets\x18\x11 \x01(\bR\vknowsUnsets\x12\x16\n" +
+	"\x06labels\x18\x16 \x03(\aR\x06labels\"\xf7\x01\n" +
 	"\fDeviceSearch\x12:\n" +
 	"\tselection\x18\x01 \x01(\v2\x1c.holdfast.v1.DeviceSelectionR\tselection\x12\x0e\n" +
 	"\x02by\x18\x02 \x03(\tR\x02by\x12\x14\n" +
@@ -1344,32 +1412,33 @@ func file_holdfast_v1_device_record_proto_rawDescGZIP() []byte {
 	return file_holdfast_v1_device_record_proto_rawDescData
 }
 
-var file_holdfast_v1_device_record_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_holdfast_v1_device_record_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_holdfast_v1_device_record_proto_goTypes = []any{
 	(*DeviceRecord)(nil),                 // 0: holdfast.v1.DeviceRecord
-	(*DeviceSearch)(nil),                 // 1: holdfast.v1.DeviceSearch
-	(*DeviceRecord_Section)(nil),         // 2: holdfast.v1.DeviceRecord.Section
-	(*DeviceRecord_Receipt)(nil),         // 3: holdfast.v1.DeviceRecord.Receipt
-	(*DeviceRecord_Mark)(nil),            // 4: holdfast.v1.DeviceRecord.Mark
-	(*DeviceRecord_Trial)(nil),           // 5: holdfast.v1.DeviceRecord.Trial
-	(*DeviceRecord_Connection)(nil),      // 6: holdfast.v1.DeviceRecord.Connection
-	(*DeviceRecord_Intents)(nil),         // 7: holdfast.v1.DeviceRecord.Intents
-	(*DeviceRecord_Inheritance)(nil),     // 8: holdfast.v1.DeviceRecord.Inheritance
-	(*DeviceRecord_Intents_Erasure)(nil), // 9: holdfast.v1.DeviceRecord.Intents.Erasure
-	(*DeviceSelection)(nil),              // 10: holdfast.v1.DeviceSelection
+	(*OldMark)(nil),                      // 1: holdfast.v1.OldMark
+	(*DeviceSearch)(nil),                 // 2: holdfast.v1.DeviceSearch
+	(*DeviceRecord_Section)(nil),         // 3: holdfast.v1.DeviceRecord.Section
+	(*DeviceRecord_Receipt)(nil),         // 4: holdfast.v1.DeviceRecord.Receipt
+	(*DeviceRecord_Mark)(nil),            // 5: holdfast.v1.DeviceRecord.Mark
+	(*DeviceRecord_Trial)(nil),           // 6: holdfast.v1.DeviceRecord.Trial
+	(*DeviceRecord_Connection)(nil),      // 7: holdfast.v1.DeviceRecord.Connection
+	(*DeviceRecord_Intents)(nil),         // 8: holdfast.v1.DeviceRecord.Intents
+	(*DeviceRecord_Inheritance)(nil),     // 9: holdfast.v1.DeviceRecord.Inheritance
+	(*DeviceRecord_Intents_Erasure)(nil), // 10: holdfast.v1.DeviceRecord.Intents.Erasure
+	(*DeviceSelection)(nil),              // 11: holdfast.v1.DeviceSelection
 }
 var file_holdfast_v1_device_record_proto_depIdxs = []int32{
-	2,  // 0: holdfast.v1.DeviceRecord.desired:type_name -> holdfast.v1.DeviceRecord.Section
-	2,  // 1: holdfast.v1.DeviceRecord.reported:type_name -> holdfast.v1.DeviceRecord.Section
-	2,  // 2: holdfast.v1.DeviceRecord.labels:type_name -> holdfast.v1.DeviceRecord.Section
-	3,  // 3: holdfast.v1.DeviceRecord.receipts:type_name -> holdfast.v1.DeviceRecord.Receipt
-	4,  // 4: holdfast.v1.DeviceRecord.marks:type_name -> holdfast.v1.DeviceRecord.Mark
-	6,  // 5: holdfast.v1.DeviceRecord.connection:type_name -> holdfast.v1.DeviceRecord.Connection
-	7,  // 6: holdfast.v1.DeviceRecord.intents:type_name -> holdfast.v1.DeviceRecord.Intents
-	8,  // 7: holdfast.v1.DeviceRecord.inheritance:type_name -> holdfast.v1.DeviceRecord.Inheritance
-	10, // 8: holdfast.v1.DeviceSearch.selection:type_name -> holdfast.v1.DeviceSelection
-	5,  // 9: holdfast.v1.DeviceRecord.Mark.trial:type_name -> holdfast.v1.DeviceRecord.Trial
-	9,  // 10: holdfast.v1.DeviceRecord.Intents.erasures:type_name -> holdfast.v1.DeviceRecord.Intents.Erasure
+	3,  // 0: holdfast.v1.DeviceRecord.desired:type_name -> holdfast.v1.DeviceRecord.Section
+	3,  // 1: holdfast.v1.DeviceRecord.reported:type_name -> holdfast.v1.DeviceRecord.Section
+	3,  // 2: holdfast.v1.DeviceRecord.labels:type_name -> holdfast.v1.DeviceRecord.Section
+	4,  // 3: holdfast.v1.DeviceRecord.receipts:type_name -> holdfast.v1.DeviceRecord.Receipt
+	5,  // 4: holdfast.v1.DeviceRecord.marks:type_name -> holdfast.v1.DeviceRecord.Mark
+	7,  // 5: holdfast.v1.DeviceRecord.connection:type_name -> holdfast.v1.DeviceRecord.Connection
+	8,  // 6: holdfast.v1.DeviceRecord.intents:type_name -> holdfast.v1.DeviceRecord.Intents
+	9,  // 7: holdfast.v1.DeviceRecord.inheritance:type_name -> holdfast.v1.DeviceRecord.Inheritance
+	11, // 8: holdfast.v1.DeviceSearch.selection:type_name -> holdfast.v1.DeviceSelection
+	6,  // 9: holdfast.v1.DeviceRecord.Mark.trial:type_name -> holdfast.v1.DeviceRecord.Trial
+	10, // 10: holdfast.v1.DeviceRecord.Intents.erasures:type_name -> holdfast.v1.DeviceRecord.Intents.Erasure
 	11, // [11:11] is the sub-list for method output_type
 	11, // [11:11] is the sub-list for method input_type
 	11, // [11:11] is the sub-list for extension type_name
@@ -1384,16 +1453,16 @@ func file_holdfast_v1_device_record_proto_init() {
 	}
 	file_holdfast_v1_devices_proto_init()
 	file_holdfast_v1_device_record_proto_msgTypes[0].OneofWrappers = []any{}
-	file_holdfast_v1_device_record_proto_msgTypes[4].OneofWrappers = []any{}
-	file_holdfast_v1_device_record_proto_msgTypes[6].OneofWrappers = []any{}
+	file_holdfast_v1_device_record_proto_msgTypes[5].OneofWrappers = []any{}
 	file_holdfast_v1_device_record_proto_msgTypes[7].OneofWrappers = []any{}
+	file_holdfast_v1_device_record_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_device_record_proto_rawDesc), len(file_holdfast_v1_device_record_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

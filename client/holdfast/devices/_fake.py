@@ -162,6 +162,9 @@ class FakeDevices:
     async def copy_version(self, device: str, version: int) -> None:
         await save_version(self, device, version)
 
+    def old_groups(self) -> Groups:
+        return self.groups
+
     async def bridge_run(self) -> int:
         return await read_bridge_run(self)
 

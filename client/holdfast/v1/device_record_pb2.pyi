@@ -542,6 +542,38 @@ class DeviceRecord(_message.Message):
 Global___DeviceRecord: _TypeAlias = DeviceRecord  # noqa: Y015
 
 @_typing.final
+class OldMark(_message.Message):
+    """The fields that a DeviceRecord.Mark with `standing` has besides those of today's marks. See old_marks.py."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    COVERED_FIELD_NUMBER: _builtins.int
+    KNOWS_UNSETS_FIELD_NUMBER: _builtins.int
+    LABELS_FIELD_NUMBER: _builtins.int
+    covered: _builtins.str
+    """A JSON array with [path, value] for each default that does not apply, because the device has its own."""
+    knows_unsets: _builtins.bool
+    """If false, a default that `fields` and `desired` both lack may have been unset for this device."""
+    @_builtins.property
+    def labels(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """A checksum of each label that its group selects by. A device that lacks one gets no covered default."""
+
+    def __init__(
+        self,
+        *,
+        covered: _builtins.str = ...,
+        knows_unsets: _builtins.bool = ...,
+        labels: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["covered", b"covered", "knows_unsets", b"knows_unsets", "labels", b"labels"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OldMark: _TypeAlias = OldMark  # noqa: Y015
+
+@_typing.final
 class DeviceSearch(_message.Message):
     """What a node asks of a shard in Scan.device_search. ScanPage.device_tally is then a DevicesCountResponse."""
 

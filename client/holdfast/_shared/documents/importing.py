@@ -15,6 +15,8 @@ from holdfast.v1.devices_pb2 import DevicesImportResponse as Response
 class Import(Write):
     """A Devices.Import request, which stores a whole document from another system."""
 
+    sets_values = True
+
     def __init__(self, request: pb.DevicesImportRequest) -> None:
         self.request, self.counts_once = request, not request.dry_run
         self._imported = Imported(request.document, is_partial=request.partial)

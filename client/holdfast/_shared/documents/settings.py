@@ -91,7 +91,10 @@ class Settings:
         self._rules: dict[str, list[GroupRule]] = {}  # by the device's labels
         self.lost: dict[Path, Any] = {}
         if document.record.marks and old_marks.is_due(document):
-            old_marks.convert(document)
+            try:
+                old_marks.convert(document, has_bridge=conditions.rules.keeps_versions)
+            except DAMAGE:
+                raise document.foreign() from None
 
     @cached_property
     def before(self) -> Json:
@@ -354,6 +357,7 @@ class Settings:
         notes.fallbacks = self._fallbacks_after(composition, [at for at in gone if at not in unsent])
         notes.winners = {at: it for at, it in notes.winners.items() if any(it == rule.name for rule in rules)}
         notes.problems = {it: _OLD_WINNER for at, it in notes.winners.items() if inherited.get(at) == it}
+        notes.problems |= old_marks.still_aborted(self.notes.problems, composition.composed)
         notes.problems |= {group: why for group, why in composition.problems.items() if group != FALLBACK}
         has_new_notes = notes.store(document.record, _digest_of(rules))
         document.must_be_stored |= has_new_notes

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from holdfast._shared.documents import composing, marks, patches, rows, trials
+from holdfast._shared.documents import composing, marks, old_marks, patches, rows, trials
 from holdfast._shared.documents.groups import Default
 from holdfast._shared.documents.inheritance import FALLBACK, Inheritance
 from holdfast._shared.documents.marks import Marked
@@ -17,6 +17,7 @@ _NOT_YET: Final = "it arrives with the device's next sync or write"
 
 def copy_sources(document: Marked, to: pb.DeviceDocument) -> None:
     """Describes the stored settings, which the latest change of a group may not have reached yet."""
+    document = old_marks.readable(document)
     record = document.record
     notes, desired = Inheritance.of(record), marks.values_of(record.desired)
     offered = _offered(document, notes)
@@ -36,7 +37,9 @@ def copy_sources(document: Marked, to: pb.DeviceDocument) -> None:
         name, default = offered.pop(path, (group, stored))
         if name != group or not patches.is_identical(default.value, stored.value):
             default = stored
-        problem = notes.problems.get(group, "") if default is stored or path in notes.winners else ""
+        problem = notes.problems.get(group, "")
+        if not (default is stored or path in notes.winners or old_marks.lists(problem, default)):
+            problem = ""
         to.defaults.append(_message(path, group, default, problem, applies=True))
         if default.change is not None:
             rollouts[path] = default.change.rollout

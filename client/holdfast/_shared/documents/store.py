@@ -79,6 +79,9 @@ class Store(Protocol):
     async def bridge_run(self) -> int:
         """Returns the MQTT bridge's run id from a recent `read_bridge_run`, or 0 if there is none."""
 
+    def old_groups(self) -> Groups:
+        """Returns the groups that standing rollouts serve while `groups` is not adopted. Raises Lacking."""
+
     async def take_turn(self) -> None:
         """Lets other work run before a long computation."""
 

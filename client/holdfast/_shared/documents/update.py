@@ -42,6 +42,7 @@ class Update(Patching):
             if text := desired if name == "desired" else getattr(request, name):
                 self.texts[name], given[name] = text, patches.patch_of(text, name)
         self._edit = Edit(given, request)
+        self.sets_values = "desired" in given or "labels" in given
         self._is_conditional = request.HasField("if_revision") or request.HasField("if_version")
         self.content = self._content() if request.request_id else ""
 

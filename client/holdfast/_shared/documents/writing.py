@@ -11,11 +11,13 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from enum import Enum, auto
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import asdict
 
+from holdfast._shared.documents import gate
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.inputs import Inputs
@@ -124,9 +126,12 @@ class Write(ABC):
     Attributes:
         counts_once: Whether a retry must be recognised, because it could change the document again.
         needs_primary: Whether a mirror must refuse it even if it changes nothing there.
+        sets_values: Whether it may change the labels or the own values, and so needs groups. See gate.py.
+        is_step: Whether it is the step of a rollout.
     """
 
     counts_once, needs_primary = False, True
+    sets_values = is_step = False
 
     def __init__(self, request: Any) -> None:
         self.request = request
@@ -156,7 +161,12 @@ def decide(write: Write, found: Found, attempt: Attempt) -> Draft:
     write.prepare(found, attempt)
     document = found.document(write.request.device, attempt.inputs.store, attempt.now_ms)
     document.groups = attempt.inputs.groups
-    if (effect := write.apply(document, attempt)) is Effect.NONE:
+    if document.groups.is_adopted or not write.sets_values:
+        effect = write.apply(document, attempt)
+    else:
+        apply = partial(write.apply, document, attempt)
+        effect = gate.guarded(document, attempt.inputs, apply, is_step=write.is_step)
+    if effect is Effect.NONE:
         return Draft(found, document, effect, None)
     if effect is Effect.RECORD:
         return Draft(found, document, effect, cache.Delete(if_revision=0))

@@ -108,6 +108,10 @@ _WARNINGS: Final = {
         "`holdfast rollout undo {job} -n {namespace}` restores the earlier values on all devices."
         " `holdfast rollout abort {job} -n {namespace}` keeps the new ones, and ends this finding."
     ),
+    "groups-frozen": (
+        "Writes that would change a device's groups or defaults are refused. Upgrade all nodes and workers,"
+        " and run `holdfast cluster upgrade --finalize`, or roll back."
+    ),
     "worker-lost": (
         "Read its log, and start it again. Other workers take its jobs if they can: see `holdfast job list`."
         " This finding ends when a worker starts, or after 15 minutes."

@@ -473,7 +473,7 @@ groups:
       - alert: HoldfastFindingPersists
         expr: >-
           max by (cluster, kind) (max_over_time(holdfast_findings{
-            kind=~"access|conflict|drain-stuck|index-missing|job-unsafe|link-broken|plan-overdue|session-table-full|shard-clock|source-fenced"
+            kind=~"access|conflict|drain-stuck|groups-frozen|index-missing|job-unsafe|link-broken|plan-overdue|session-table-full|shard-clock|source-fenced"
           }[2m])) > 0
         for: 30m
         labels: {severity: warning}
