@@ -29,8 +29,9 @@ class Composed(NamedTuple):
 def compose(own: Json, offers: Iterable[Offer], unset: PathSet) -> Composed:
     desired, sources = patches.merged({}, own), {}
     for group, defaults in offers:
-        for path, default in defaults.items():
-            if not (unset and unset.overlaps(path)) and _fill(desired, path, default.value):
+        allowed = {at: it for at, it in defaults.items() if not unset.overlaps(at)} if unset else defaults
+        for path, default in allowed.items():
+            if _fill(desired, path, default.value):
                 sources[path] = group, default
     return Composed(desired, sources)
 

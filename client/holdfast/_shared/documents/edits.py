@@ -123,16 +123,24 @@ class Edit:
                 stack.cleared_by_device(written)
             stack.set_by_hand(decided, untried, from_device=self._from_device)
             stack.save()
-        # To repeat or to clear a default is how some firmware acknowledges it. That leaves it inherited.
-        is_decided = PathSet([*decided, *awaited]).overlaps
-        acknowledged = {path for path in settings.notes.inherited if not is_decided(path)}
+        acknowledged = self._acknowledged(settings, [*decided, *awaited])
         deleted = [path for path, value in patches.fields(patch).items() if value is None]
         settings.unset(deleted, but=acknowledged)
         if self._replace or ("desired",) in self._replaced:
             settings.unset_all(but=acknowledged)
         settings.decide([*decided, *deleted])
         own = patches.merged({} if self._replace else own, patch)
-        return composing.without(own, acknowledged & patches.fields(patch).keys())
+        return composing.without(own, acknowledged & patches.fields(patch).keys()) if acknowledged else own
+
+    def _acknowledged(self, settings: Settings, decided: list[Path]) -> set[Path]:
+        """Returns the defaults that stay inherited even if the patch names them.
+
+        To repeat or to clear a value is how some firmware acknowledges it.
+        """
+        if not (self._from_device or "reported" in self._given):
+            return set()
+        is_decided = PathSet(decided).overlaps
+        return {path for path in settings.notes.inherited if not is_decided(path)}
 
     def _own_after_reset(self, document: Document, settings: Settings) -> Json:
         before, own = settings.before, settings.own

@@ -13,6 +13,9 @@ from holdfast.v1.device_record_pb2 import DeviceRecord
 FALLBACK: Final = ""
 """The name that stands for a group in the place of a fallback."""
 
+_SHARED_MAX: Final = 256
+"""How many lists of inherited paths are cached. Most members of a group have the same."""
+
 # The devices of a fleet share their paths.
 _pointer: Final = lru_cache(maxsize=4096)(patches.pointer)
 _path: Final = lru_cache(maxsize=4096)(patches.path_of)
@@ -42,8 +45,7 @@ class Inheritance:
         """Raises one of `selection.DAMAGE` if the record is damaged."""
         stored, notes = record.inheritance, cls()
         if stored.inherited:
-            by_group = patches.loads(stored.inherited).items()
-            notes.inherited = {_path(text): group for group, texts in by_group for text in texts}
+            notes.inherited = _inherited_in(stored.inherited).copy()
         if stored.unset:
             notes.unset = [*map(_path, patches.loads(stored.unset))]
         if stored.fallbacks:
@@ -56,22 +58,34 @@ class Inheritance:
 
     def store(self, record: DeviceRecord, digest: int = 0) -> bool:
         """Puts it into a record. Returns whether more than the digest has changed."""
-        by_group: dict[str, list[str]] = {}
-        for path, group in self.inherited.items():
-            by_group.setdefault(group, []).append(_pointer(path))
-        texts = {
-            "inherited": _text(by_group),
-            "unset": _text([*map(_pointer, self.unset[-patches.FIELDS_MAX :])]),
-            "fallbacks": _text(_by_pointer(self.fallbacks)),
-            "problems": _text(self.problems),
-            "winners": _text(_by_pointer(self.winners)),
-        }
-        has_changed = any(getattr(record.inheritance, name) != text for name, text in texts.items())
-        if digest or any(texts.values()):
-            record.inheritance.CopyFrom(DeviceRecord.Inheritance(**texts, digest=digest))
+        stored = record.inheritance
+        before = stored.inherited, stored.unset, stored.fallbacks, stored.problems, stored.winners
+        after = (
+            _inherited_text(tuple(self.inherited.items())),
+            _text([*map(_pointer, self.unset[-patches.FIELDS_MAX :])]) if self.unset else "",
+            _text(_by_pointer(self.fallbacks)) if self.fallbacks else "",
+            _text(self.problems),
+            _text(_by_pointer(self.winners)) if self.winners else "",
+        )
+        if digest or any(after):
+            stored.inherited, stored.unset, stored.fallbacks, stored.problems, stored.winners = after
+            stored.digest = digest
         else:
             record.ClearField("inheritance")
-        return has_changed
+        return before != after
+
+
+@lru_cache(maxsize=_SHARED_MAX)
+def _inherited_text(inherited: tuple[tuple[Path, str], ...]) -> str:
+    by_group: dict[str, list[str]] = {}
+    for path, group in inherited:
+        by_group.setdefault(group, []).append(_pointer(path))
+    return _text(by_group)
+
+
+@lru_cache(maxsize=_SHARED_MAX)
+def _inherited_in(text: str) -> dict[Path, str]:
+    return {_path(pointer): group for group, pointers in patches.loads(text).items() for pointer in pointers}
 
 
 def _text(value: Any) -> str:

@@ -269,27 +269,28 @@ class Settings:
     def _fitted(self, own: Json, offers: list[Offer], unset: PathSet) -> tuple[Composed, dict[str, str]]:
         """Composes the settings, without the new values of as few groups as it can tell are at fault."""
         composed = composing.compose(own, offers, unset)
-        if not (adding := self._adding(composed)) or not (objection := self._objection(composed)):
+        if not self._has_new(composed) or not (objection := self._objection(composed)):
             return composed, {}
+        adding = self._adding(composed)
         for group in reversed(adding) if len(adding) > 1 else ():
             composed = composing.compose(own, self._without_new(offers, [group]), unset)
             if not self._objection(composed):
                 return composed, {group: objection}
         composed = composing.compose(own, self._without_new(offers, adding), unset)
-        if self._adding(composed) and self._objection(composed):  # lower groups have taken their place
+        if self._has_new(composed) and self._objection(composed):  # lower groups have taken their place
             composed = composing.compose(own, self._without_new(offers, dict(offers)), unset)
         return composed, dict.fromkeys(adding, objection)
 
     def _is_new(self, path: Path, value: Any) -> bool:
         return not patches.is_identical(patches.at(self.before, path), value)
 
+    def _has_new(self, composed: Composed) -> bool:
+        return any(self._is_new(path, default.value) for path, (_, default) in composed.sources.items())
+
     def _adding(self, composed: Composed) -> list[str]:
         """Returns the groups that give the device a value that it does not have yet."""
-        adding: list[str] = []
-        for path, (group, default) in composed.sources.items():
-            if group not in adding and self._is_new(path, default.value):
-                adding.append(group)
-        return adding
+        sources = composed.sources.items()
+        return [*dict.fromkeys(group for path, (group, it) in sources if self._is_new(path, it.value))]
 
     def _without_new(self, offers: list[Offer], groups: Collection[str]) -> list[Offer]:
         def known(defaults: Mapping[Path, Any]) -> dict[Path, Any]:
@@ -299,7 +300,7 @@ class Settings:
 
     def _objection(self, composed: Composed) -> str:
         """Returns why settings with new defaults cannot be stored, or "" if they can."""
-        if not self.has_room and self._adding(composed):
+        if not self.has_room and self._has_new(composed):
             return _FULL
         try:
             check_limits(composed.desired)
@@ -359,9 +360,10 @@ class Settings:
         notes.problems = {it: _OLD_WINNER for at, it in notes.winners.items() if inherited.get(at) == it}
         notes.problems |= old_marks.still_aborted(self.notes.problems, composition.composed)
         notes.problems |= {group: why for group, why in composition.problems.items() if group != FALLBACK}
-        has_new_notes = notes.store(document.record, _digest_of(rules))
+        has_new_rules = (digest := _digest_of(rules)) != document.record.inheritance.digest
+        has_new_notes = notes.store(document.record, digest)
         document.must_be_stored |= has_new_notes
-        document.has_recomposed |= has_new_notes or bool(self._adding(composition.composed))
+        document.has_recomposed |= has_new_notes or has_new_rules
 
     def _fallbacks_after(self, composition: Composition, gone: list[Path]) -> dict[Path, Any]:
         """Returns `Inheritance.fallbacks` for these settings. `gone` are the defaults that they lack."""
