@@ -23,6 +23,7 @@ from holdfast.v1 import (
     changes_pb2,
     cluster_pb2,
     devices_pb2,
+    groups_pb2,
     mirrors_pb2,
     placement_pb2,
     recovery_pb2,
@@ -71,7 +72,16 @@ LEVELS.append({"level": "LEVEL_BOUNDED", "bound_ms": 60_000})
 REFUSALS = {"UNAUTHENTICATED", "PERMISSION_DENIED"}
 # Tests take all methods from these protos, so also one that is added later.
 COMPARED = (devices_pb2, tracing_pb2)
-OTHERS = (placement_pb2, access_pb2, backup_pb2, recovery_pb2, mirrors_pb2, rollouts_pb2, cluster_pb2)
+OTHERS = (
+    placement_pb2,
+    access_pb2,
+    backup_pb2,
+    recovery_pb2,
+    mirrors_pb2,
+    rollouts_pb2,
+    groups_pb2,
+    cluster_pb2,
+)
 
 
 @pytest.fixture(scope="module")
@@ -459,7 +469,7 @@ FURTHER = {
 }
 OF_MIRRORS = {"Follow", "Apply", "Status", "Promote", "SetSuccessor", "Renew", "ReadAccess", "CopyAccess"}
 OF_MIRRORS |= {"ReadGroups", "CopyGroups"}
-OF_ROLLOUTS = {method.name for method in rollouts_pb2.DESCRIPTOR.services_by_name["Rollouts"].methods}
+OF_FLEETS = {method.name for module in (rollouts_pb2, groups_pb2) for method in methods_of(module)}
 
 
 def first_answer(channel, path, data, options):
@@ -478,16 +488,13 @@ def test_all_other_methods_and_pages(cluster, caller):
         request = GetMessageClass(method.input_type)(**named)
         calls[path_of(method)] = request.SerializeToString()
     allowed = FOR_ALL | FURTHER.get(caller, set()) | {"Check", "Watch", "ServerReflectionInfo"}
-    allowed |= OF_MIRRORS | OF_ROLLOUTS if caller == "owner" else set()
+    allowed |= OF_MIRRORS | OF_FLEETS if caller == "owner" else set()
 
     for channel, options in ways(cluster, caller):
-        found = {
-            path.split("/")[2]: status(first_answer, channel, path, data, options)
-            for path, data in calls.items()
+        found = {path: status(first_answer, channel, path, data, options) for path, data in calls.items()}
+        assert {path for path in found if found[path] not in REFUSALS} == {
+            path for path in found if MAY[caller] is not None and path.split("/")[2] in allowed
         }
-        assert {name for name in found if found[name] not in REFUSALS} == (
-            set() if MAY[caller] is None else allowed
-        )
         assert REFUSALS & set(found.values()) == {expected(caller, b"none", "r")}
     token = cluster.tokens.get(caller, "")
     page = 200 if caller in ("observer", "saver") else 403 if token and MAY[caller] is not None else 401

@@ -12,6 +12,7 @@ import sys
 
 import holdfast
 import pytest
+from holdfast.groups import Group
 from holdfast.testing import FakeClient
 from holdfast.v1 import rollouts_pb2
 from holdfast.v1.rollouts_pb2_grpc import RolloutsStub
@@ -72,6 +73,17 @@ def test_stubs_start_a_rollout_with_the_right_admin(cluster, client):
     assert [each["name"] for each in cluster.run("rollout status -n fleet")["rollouts"]] == ["psk"]
     eventually(lambda: "Rollouts/Start" in json.dumps(cluster.audit()), "the audit record")
     assert "hunter2" not in json.dumps(cluster.audit())
+
+
+def test_the_audit_log_names_the_groups_of_a_file_without_their_values_and_labels(cluster):
+    cluster.run("namespace create grouped --noevict")
+    with cluster.connect(cluster.token, namespace="grouped") as own:
+        own.groups.apply([Group("tenant", {"psk": "hunter3"}, labels={"customer": "hunter4"})])
+        own.groups.delete("tenant")
+
+    eventually(lambda: "Groups/Delete" in json.dumps(cluster.audit()), "the audit record")
+    (applied,) = (json.dumps(each) for each in cluster.audit() if "Groups/Apply" in json.dumps(each))
+    assert ("tenant" in applied, "hunter" in applied) == (True, False)
 
 
 def test_the_audit_log_names_a_rollout_with_a_long_list(cluster, client):
@@ -184,10 +196,9 @@ def test_ended_rollouts_make_room_and_a_full_namespace_of_jobs_is_named(cluster)
 
         def start(*numbers):
             for number in numbers:
-                own.rollouts.start(
-                    f"r{number}", {f"f{number}": "x" * 15_000}, all_devices=True, standing=True
-                )
+                own.rollouts.start(f"r{number}", {f"f{number}": "x" * 15_000}, all_devices=True)
 
+        own.devices.update("lamp", {"on": True})
         start(*range(7))
         cluster.run("namespace set holdfast.jobs --budget 1MiB")
         with cluster.connect(cluster.token, namespace="holdfast.jobs") as jobs:

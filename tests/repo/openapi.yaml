@@ -153,6 +153,10 @@ x-examples:
   Rollouts/Get: {namespace: fleet, name: dim}
   Rollouts/List: {allNamespaces: true}
   Rollouts/Change: {namespace: fleet, name: dim, action: ACTION_PAUSE}
+  Groups/Apply: {namespace: fleet, groups: [{name: oslo, selection: {labels: {site: oslo}}, values: '{"tz": "CET"}'}]}
+  Groups/List: {namespace: fleet}
+  Groups/Get: {namespace: fleet, name: oslo}
+  Groups/Delete: {namespace: fleet, name: oslo}
   Devices/Delete: {namespace: fleet, device: pump}
 components:
   securitySchemes:

@@ -51,6 +51,10 @@ class GroupKeeper:
         latest = self._core.groups.of(namespace)
         return latest if latest.revision >= update.changed.revision else update.applied_to(known)
 
+    def home_of(self, namespace: str) -> int | None:
+        space = self._core.namespaces.get(namespace)
+        return space.home if space else None
+
     async def edit(self, request: pb.GroupStoreEditRequest, call: Call) -> bool:
         response: pb.GroupStoreEditResponse = await self._ask(self._edit, request, call)
         return response.is_current
@@ -77,6 +81,9 @@ class GroupKeeper:
         space = self._namespace(leading, request.namespace)
         if space.mirror.is_copy or space.mirror.role == Role.SUPERSEDED:
             raise error(Reason.READ_ONLY, space.mirror.refusal_text())
+        if request.HasField("home") and request.home != space.home:
+            message = f"namespace {space.name} was replaced during the call, so its groups are unchanged"
+            raise error(Reason.CONDITION_FAILED, message, field="home")
         check_not_restoring(leading, space.name)
         try:
             command = EditGroups(space.name, tuple(map(GroupRule.of, request.rules)))
@@ -98,13 +105,16 @@ class ClusterGroupStore:
 
     def __init__(self, keeper: GroupKeeper, namespace: str, call: Call) -> None:
         self._keeper, self._namespace, self._call = keeper, namespace, call
+        self._home = keeper.home_of(namespace)
 
     async def read(self) -> Groups:
         return await self._keeper.latest(self._namespace, self._call)
 
     async def write(self, edited: Sequence[GroupRule], *, dry_run: bool = False) -> bool:
         rules = [rule.message() for rule in edited]
-        request = pb.GroupStoreEditRequest(namespace=self._namespace, rules=rules, dry_run=dry_run)
+        request = pb.GroupStoreEditRequest(
+            namespace=self._namespace, rules=rules, dry_run=dry_run, home=self._home
+        )
         return await self._keeper.edit(request, self._call)
 
     async def confirm(self) -> None:

@@ -438,7 +438,9 @@ type GroupStoreEditRequest struct {
 	// Each has the revision with which it was read, or 0 if it is new.
 	Rules []*GroupRule `protobuf:"bytes,2,rep,name=rules,proto3" json:"rules,omitempty"`
 	// Check, but store nothing.
-	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	DryRun bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// The Namespace.home that the caller expects. If another namespace has taken the name, the call returns CONDITION_FAILED.
+	Home          *uint32 `protobuf:"fixed32,4,opt,name=home,proto3,oneof" json:"home,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -492,6 +494,13 @@ func (x *GroupStoreEditRequest) GetDryRun() bool {
 		return x.DryRun
 	}
 	return false
+}
+
+func (x *GroupStoreEditRequest) GetHome() uint32 {
+	if x != nil && x.Home != nil {
+		return *x.Home
+	}
+	return 0
 }
 
 type GroupStoreEditResponse struct {
@@ -662,11 +671,13 @@ const file_holdfast_v1_group_rules_proto_rawDesc = "" +
 	"\x05known\x18\x02 \x01(\x04R\x05known\x12\x1a\n" +
 	"\bconfirms\x18\x03 \x01(\bR\bconfirms\"N\n" +
 	"\x15GroupStoreGetResponse\x125\n" +
-	"\x06update\x18\x01 \x01(\v2\x1d.holdfast.v1.GroupRulesUpdateR\x06update\"|\n" +
+	"\x06update\x18\x01 \x01(\v2\x1d.holdfast.v1.GroupRulesUpdateR\x06update\"\x9e\x01\n" +
 	"\x15GroupStoreEditRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12,\n" +
 	"\x05rules\x18\x02 \x03(\v2\x16.holdfast.v1.GroupRuleR\x05rules\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"7\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12\x17\n" +
+	"\x04home\x18\x04 \x01(\aH\x00R\x04home\x88\x01\x01B\a\n" +
+	"\x05_home\"7\n" +
 	"\x16GroupStoreEditResponse\x12\x1d\n" +
 	"\n" +
 	"is_current\x18\x01 \x01(\bR\tisCurrent2\xab\x01\n" +
@@ -724,6 +735,7 @@ func file_holdfast_v1_group_rules_proto_init() {
 	if File_holdfast_v1_group_rules_proto != nil {
 		return
 	}
+	file_holdfast_v1_group_rules_proto_msgTypes[5].OneofWrappers = []any{}
 	file_holdfast_v1_group_rules_proto_msgTypes[7].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -257,9 +257,12 @@ class GroupStoreEditRequest(_message.Message):
     NAMESPACE_FIELD_NUMBER: _builtins.int
     RULES_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
+    HOME_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     dry_run: _builtins.bool
     """Check, but store nothing."""
+    home: _builtins.int
+    """The Namespace.home that the caller expects. If another namespace has taken the name, the call returns CONDITION_FAILED."""
     @_builtins.property
     def rules(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupRule]:
         """Each has the revision with which it was read, or 0 if it is new."""
@@ -270,12 +273,15 @@ class GroupStoreEditRequest(_message.Message):
         namespace: _builtins.str = ...,
         rules: _abc.Iterable[Global___GroupRule] | None = ...,
         dry_run: _builtins.bool = ...,
+        home: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_home", b"_home", "home", b"home"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "namespace", b"namespace", "rules", b"rules"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_home", b"_home", "dry_run", b"dry_run", "home", b"home", "namespace", b"namespace", "rules", b"rules"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__home: _TypeAlias = _typing.Literal["home"]  # noqa: Y015
+    _WhichOneofArgType__home: _TypeAlias = _typing.Literal["_home", b"_home"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__home) -> _WhichOneofReturnType__home | None: ...
 
 Global___GroupStoreEditRequest: _TypeAlias = GroupStoreEditRequest  # noqa: Y015
 
