@@ -23,6 +23,7 @@ from holdfast.v1 import (
     changes_pb2,
     cluster_pb2,
     devices_pb2,
+    group_rules_pb2,
     groups_pb2,
     mirrors_pb2,
     placement_pb2,
@@ -73,6 +74,7 @@ REFUSALS = {"UNAUTHENTICATED", "PERMISSION_DENIED"}
 # Tests take all methods from these protos, so also one that is added later.
 COMPARED = (devices_pb2, tracing_pb2)
 OTHERS = (
+    group_rules_pb2,
     placement_pb2,
     access_pb2,
     backup_pb2,

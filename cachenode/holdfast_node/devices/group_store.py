@@ -6,9 +6,11 @@ The node calls the placement leader on its own behalf, because it has checked it
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
-from holdfast._shared.documents.groups import GroupRule, Groups
+from holdfast._shared.documents import gate
+from holdfast._shared.documents.groups import BYTES_MAX, GroupRule, Groups
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.errors import Reason, error
 from holdfast.v1 import group_rules_pb2 as pb
@@ -85,12 +87,18 @@ class GroupKeeper:
             message = f"namespace {space.name} was replaced during the call, so its groups are unchanged"
             raise error(Reason.CONDITION_FAILED, message, field="home")
         check_not_restoring(leading, space.name)
+        groups = leading.state.groups_of(space.name)
+        if not groups.is_adopted:
+            raise gate.not_finalized(space.name)
         try:
-            command = EditGroups(space.name, tuple(map(GroupRule.of, request.rules)))
+            rules = tuple(map(GroupRule.of, request.rules))
         except ValueError:
             raise invalid("rules", "a change has an unknown state") from None
-        if refusal := group_rules.edit_refusal(leading.state, command):
+        if refusal := group_rules.rules_refusal(rules):
             raise convert.refusal(refusal)
+        if not groups.is_current(rules):
+            return pb.GroupStoreEditResponse(is_current=False)
+        command = EditGroups(space.name, _fitted(groups, rules))
         answer = await self._leader.propose(leading, command, request.dry_run)
         return pb.GroupStoreEditResponse(is_current=answer.changed)
 
@@ -98,6 +106,16 @@ class GroupKeeper:
         if (space := leading.state.namespaces.get(name)) is None:
             raise self._context.routing.unknown_namespace(name)
         return space
+
+
+def _fitted(groups: Groups, rules: tuple[GroupRule, ...]) -> tuple[GroupRule, ...]:
+    """Returns an edit that fits into a log entry, without the changes that storing it would forget anyway."""
+    if sum(rule.size for rule in rules) <= BYTES_MAX:
+        return rules
+    stored = groups.edited(rules).by_name
+    return tuple(
+        replace(stored[it.name], number=it.number, revision=it.revision) for it in rules if it.name in stored
+    )
 
 
 class ClusterGroupStore:

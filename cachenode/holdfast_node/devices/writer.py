@@ -294,8 +294,9 @@ class DeviceWriter:
         except HoldfastError as refusal:
             return refusal.with_traceback(None)
         shard = part.shard
-        lacks_groups = shard.groups_revision_min and not shard.groups.revision
-        return shard.refusal_of_writes() or (_NO_GROUPS_YET if lacks_groups else None)
+        # A full shard may be unable to log its first groups, and must still answer syncs.
+        awaits_groups = shard.groups_revision_min and not (shard.groups.revision or shard.refusal_of_growth())
+        return shard.refusal_of_writes() or (_NO_GROUPS_YET if awaits_groups else None)
 
     def _refusal_of(self, call: _Call) -> HoldfastError | None:
         context, batch, op = self._context, call.part.batch, call.op

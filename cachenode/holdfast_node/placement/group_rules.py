@@ -15,10 +15,8 @@ from dataclasses import replace
 from typing import Final
 
 from holdfast._shared.documents.groups import BYTES_MAX, GroupRule, Groups
-from holdfast._shared.retry import EARLY
 from holdfast.errors import HoldfastError, Reason
 
-from holdfast_node.feature_levels import SAFE_DEFAULTS_LEVEL
 from holdfast_node.placement.cluster import Refusal
 from holdfast_node.placement.commands import EditGroups, SetGroups
 from holdfast_node.placement.content import Answer, Content, Result
@@ -30,9 +28,13 @@ CLUSTER_BYTES_MAX: Final = 16 * BYTES_MAX
 
 def edit(content: Content, c: EditGroups) -> Result:
     """Replaces rules. The answer says `changed=False` if one of them is not current."""
-    if refusal := edit_refusal(content, c):
-        return refusal
+    if c.name not in content.namespaces:
+        return unknown_namespace(content, c.name)
     before = content.groups_of(c.name)
+    if not before.is_adopted:
+        return Refusal(Reason.CONDITION_FAILED, f"namespace {c.name} was just replaced: retry the call")
+    if refusal := rules_refusal(c.rules):
+        return refusal
     if not before.is_current(c.rules):
         return Answer(content.epoch, changed=False)
     try:
@@ -42,22 +44,6 @@ def edit(content: Content, c: EditGroups) -> Result:
     return _store(content, c.name, groups)
 
 
-def edit_refusal(content: Content, c: EditGroups) -> Refusal | None:
-    """Returns why an edit need not even be logged."""
-    if c.name not in content.namespaces:
-        return unknown_namespace(content, c.name)
-    if content.level < SAFE_DEFAULTS_LEVEL:
-        message = (
-            f"the groups of namespace {c.name} cannot change during an upgrade: retry after"
-            " `holdfast cluster upgrade --finalize`"
-        )
-        return Refusal(Reason.BUSY, message, EARLY)
-    if not content.groups_of(c.name).is_adopted:
-        message = f"the standing rollouts of namespace {c.name} are being turned into groups: retry the call"
-        return Refusal(Reason.BUSY, message, EARLY)
-    return _rules_refusal(c.rules)
-
-
 def set_all(content: Content, c: SetGroups) -> Result:
     """Replaces all groups. The answer says `changed=False` if they are the same, or have another revision."""
     if c.name not in content.namespaces:
@@ -65,7 +51,7 @@ def set_all(content: Content, c: SetGroups) -> Result:
     before = content.groups_of(c.name)
     if c.if_revision not in (None, before.revision):
         return Answer(content.epoch, changed=False)
-    if refusal := _rules_refusal(c.groups.rules):
+    if refusal := _size_refusal(c.groups.rules) or rules_refusal(c.groups.rules):
         return refusal
     revision, rules = content.groups_revision + 1, []
     for rule in sorted(c.groups.rules, key=lambda rule: rule.name):
@@ -78,14 +64,18 @@ def set_all(content: Content, c: SetGroups) -> Result:
     return _store(content, c.name, groups)
 
 
-def _rules_refusal(rules: Sequence[GroupRule]) -> Refusal | None:
-    size = sum(rule.size for rule in rules)
-    if size > BYTES_MAX:
-        message = (
-            f"the groups would have {size} bytes, at most {BYTES_MAX} are allowed: change fewer at once, or"
-            " move what they share to a group with a lower priority"
-        )
-        return Refusal(Reason.INVALID, message, "groups")
+def _size_refusal(rules: Sequence[GroupRule]) -> Refusal | None:
+    if (size := sum(rule.size for rule in rules)) <= BYTES_MAX:
+        return None
+    message = (
+        f"the groups would have {size} bytes, at most {BYTES_MAX} are allowed: move what they share to a"
+        " group with a lower priority"
+    )
+    return Refusal(Reason.INVALID, message, "groups")
+
+
+def rules_refusal(rules: Sequence[GroupRule]) -> Refusal | None:
+    """Returns why these rules cannot be stored together, whatever else the namespace has."""
     if len({rule.name for rule in rules}) < len(rules):
         return Refusal(Reason.INVALID, "two of them have the same name", "groups")
     if (damaged := next((rule for rule in rules if not _is_readable(rule)), None)) is not None:

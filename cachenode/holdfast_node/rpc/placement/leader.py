@@ -28,7 +28,17 @@ from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import Policy, is_transient
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
-from holdfast_raft.errors import Busy, DiskFull, NoQuorum, NotLeader, RaftError, Stopped, Superseded, Unknown
+from holdfast_raft.errors import (
+    Busy,
+    DiskFull,
+    NoQuorum,
+    NotLeader,
+    RaftError,
+    Stopped,
+    Superseded,
+    TooLarge,
+    Unknown,
+)
 
 from holdfast_node.node.forwarder import HEALTH_TIMEOUT_S, Forwarder
 from holdfast_node.node.node import NodeCore
@@ -279,6 +289,8 @@ class LeaderCalls:
             result = await result_of(propose)
         if isinstance(result, NotLeader | Busy | Superseded | Stopped):
             raise self.not_leading()
+        if isinstance(result, TooLarge):
+            raise error(Reason.INVALID, f"the change is too large for the placement group: {result}")
         if isinstance(result, RaftError):
             outcome = Outcome.UNKNOWN if isinstance(result, Unknown) else Outcome.REFUSED
             refused_for = Reason.DISK_FULL if isinstance(result, DiskFull) else Reason.NO_QUORUM

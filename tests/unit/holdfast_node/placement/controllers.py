@@ -18,6 +18,7 @@ from holdfast_node.placement.controller import (
 from holdfast_node.placement.node_messages import (
     ClusterMetadata,
     CopyReport,
+    GroupsUpdate,
     ReplicaReport,
     Report,
 )
@@ -87,7 +88,9 @@ class World:
 
     def orders(self) -> list[tuple[int, Any]]:
         """The orders since the last call."""
-        found = [(node, m) for node, m in self.sent if not isinstance(m, ClusterMetadata | Report)]
+        found = [
+            (node, m) for node, m in self.sent if not isinstance(m, ClusterMetadata | GroupsUpdate | Report)
+        ]
         self.sent.clear()
         return found
 

@@ -11,10 +11,12 @@ from pathlib import Path
 from typing import get_args
 
 import pytest
+from holdfast._shared.documents.groups import GroupChange, GroupRule, Groups, State
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
 from holdfast.units import Units
 from holdfast_node.access.table import AccessTable
+from holdfast_node.cache.group_rules import Update
 from holdfast_node.cache.policy import Consumer, Eviction, Mirror
 from holdfast_node.cache.results import QueueStats
 from holdfast_node.cache.seal import Abort, OtherSource, Seal, Sealed, Target
@@ -42,6 +44,9 @@ MEMORY = m.MemoryReport(1, 2, 3, 4, 5, True, 6, 7, (8, 9))
 QUEUE = QueueStats(1, 2, 3, 4, 5, 0.5, 6, 7)
 REPLICA = m.ReplicaReport(1, True, 2, 3, 4, 5, 6, True, -7, True, 8, 9, 10, b"m", b"n", b"h", 4, (QUEUE,))
 SLICE = m.SliceReport(1, 2, 3, 4, 5, True, True, 6, 7, 8)
+GROUPS = Groups(
+    (GroupRule("g", "p", "{}", -1, "{}", (GroupChange(1, "r", "{}", State.TRYING, 2),), 3, 4),), 4, True
+)
 
 NO_NODE = Node(0, "", weight=0)
 NO_SPACE = Namespace("", 0, replicas=0, unit_separator=b"")
@@ -91,6 +96,8 @@ COMMANDS = {
     "level, none": c.RaiseLevel(0, ()),
     "access": c.ChangeAccess(1, (("b", b"1"), ("a", b""))),
     "access, none": c.ChangeAccess(0, ()),
+    "edit groups": c.EditGroups("n", GROUPS.rules),
+    "set groups": c.SetGroups("n", GROUPS, 1),
 }  # fmt: skip
 
 MESSAGES = {
@@ -110,6 +117,7 @@ MESSAGES = {
     "metadata": m.ClusterMetadata(MAP, (m.NodeMetadata(1, "a:1", "a:2", "z", 2),), (1, 2), (SPACE,), 3, 4, 5),
     "metadata, empty parts": m.ClusterMetadata(MAP, (m.NodeMetadata(0, "", "", ""),), (), (NO_SPACE,)),
     "metadata, none": m.ClusterMetadata(ShardMap(0, ()), (), ()),
+    "groups": m.GroupsUpdate("n", Update(1, GROUPS, ("k",))),
     "poll": m.AccessPoll(1, 2),
     "poll, none": m.AccessPoll(0, 0),
     "update": m.AccessUpdate(1, 2, {"a": b"1"}),

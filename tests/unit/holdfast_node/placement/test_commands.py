@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 
 import pytest
+from holdfast._shared.documents.groups import GroupRule, Groups
 from holdfast_node.cache.encoding.commands import UnknownEntryError
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.cache.seal import Abort, Seal, Target
@@ -47,6 +48,10 @@ OF_LATER_LEVELS = {
     c.Bootstrap((), (), (), (), level=1, incarnation=5): "010228013005",
     c.ChangeAccess(3, (("a", b"b"),)): "1001080312060a0161120162",
     c.Bootstrap((), (), (), (), level=2, incarnation=5, awaits_restore=True): "0103280230053801",
+    c.EditGroups("n", (GroupRule("g"),)): "110a0a016e120b0a01671a027b7d2a027b7d",
+    c.SetGroups(
+        "n", Groups((GroupRule("g"),), 0, True), 0
+    ): "120a0a016e120f0a0b0a01671a027b7d2a027b7d18011800",
 }
 
 

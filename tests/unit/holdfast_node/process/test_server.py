@@ -223,6 +223,8 @@ def test_reflection_answers_both_versions(tmp_path: Path) -> None:
                     "holdfast.v1.Changes",
                     "holdfast.v1.Mirrors",
                     "holdfast.v1.Rollouts",
+                    "holdfast.v1.Groups",
+                    "holdfast.v1.GroupStore",
                     "holdfast.v1.Tables",
                     "holdfast.v1.Devices",
                     "holdfast.v1.Placement",

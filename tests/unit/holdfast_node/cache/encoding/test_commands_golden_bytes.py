@@ -6,10 +6,12 @@ golden bytes.
 
 from __future__ import annotations
 
+from holdfast._shared.documents.groups import GroupRule, Groups
 from holdfast.units import Units
 from holdfast.v1 import types_pb2
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import Run
+from holdfast_node.cache.group_rules import Update
 from holdfast_node.cache.keyspace.record import pack_record
 from holdfast_node.cache.policy import Eviction, Policy
 from holdfast_node.cache.seal import OtherSource, Seal, Target
@@ -57,6 +59,10 @@ GOLDEN_ENTRIES = {
     "batch with victims": (
         commands.encode_batch(STAMP, [], victims=commands.Victims([b"a"], [b"b"], is_all=True)),
         "010505040302010000001a080a01611201621801",
+    ),
+    "groups": (
+        commands.encode_groups(STAMP, Update(1, Groups((GroupRule("g", revision=2),), 2, True), ("k",))),
+        "0b010504030201000000080112130a0d0a01671a027b7d2a027b7d400210021801180122016b",
     ),
     "restored keys": (
         commands.encode_restored(STAMP, commands.RestoredKeys([b"k"], [bytes(17)], 1, 2)),
@@ -295,6 +301,7 @@ GOLDEN_FIELDS: dict[str, tuple[int, int]] = {
     "ClosedLine.at": (5, 4),
     "Events.line": (2, 13),
     "Chunk.dictionary": (6, 12),
+    "Chunk.groups": (7, 11),
     "Records.pages": (8, 11),
     "Page.start": (1, 12),
     "Page.data": (2, 12),
