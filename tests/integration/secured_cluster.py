@@ -14,14 +14,20 @@ from tests.certificates import Certificates, variables
 from tests.integration.process_cluster import ProcessCluster, eventually
 
 
-def command(cluster, line, status=0, environment=None):
-    """Runs a command in this process. Returns its JSON, or that of its error."""
+def invoked(cluster, line, status=0, environment=None):
+    """Runs a command in this process, and returns click's result."""
     tls = cluster.nodes[1].tls
     given = {"HOLDFAST_ENDPOINTS": cluster.endpoints, **(variables(tls._asdict()) if tls else {})}
     given |= {"HOLDFAST_TOKEN": getattr(cluster, "token", ""), **(environment or {})}
-    words = ["--timeout", "20s", *shlex.split(line), "-o", "json"]
+    words = ["--timeout", "20s", *shlex.split(line)]
     done = CliRunner().invoke(root, words, env=given, catch_exceptions=False)
     assert status in (done.exit_code, None), done.output
+    return done
+
+
+def command(cluster, line, status=0, environment=None):
+    """Runs a command in this process. Returns its JSON, or that of its error."""
+    done = invoked(cluster, f"{line} -o json", status, environment)
     return json.loads(done.stderr.splitlines()[-1] if done.exit_code else done.stdout)
 
 

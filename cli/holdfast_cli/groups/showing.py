@@ -145,14 +145,15 @@ def print_prospects(namespace: str, differences: Sequence[Difference], *, dry_ru
         note(DRY_RUN)
         return
     running = [each.rollout for each in differences if not each.rollout.is_settled]
-    if standing := sum(each.stands for each in running):
+    standing = sum(each.rollout.stands for each in differences)
+    if any(each.stands for each in running):
         note(f"the change of {count_text(standing, 'group')} {STANDS}")
-    if staged := len(running) - standing:
+    if staged := sum(not each.stands for each in running):
         note(f"the change of {count_text(staged, 'group')} counts once a worker has seen its stages pass")
     if running:
         note(running[0].problem or f"to follow the rollouts, run `holdfast rollout status -n {namespace}`")
-    elif differences and all(each.rollout.state == "standing" for each in differences):
-        note("all members are up to date")
+    elif differences and standing == len(differences):
+        note("the documents of all members are up to date")
     deleted = [each for each in differences if each.after is None]
     if deleted:
         name, rollout = deleted[0].name, deleted[0].rollout.name

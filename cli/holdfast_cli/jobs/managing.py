@@ -168,12 +168,7 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
                 f" To delete only the job, add --confirm {job.name}"
             )
         if confirm is None and job.kind == rollouts.KIND and entry.phase != "done":
-            abort = f"holdfast rollout abort {job.name} -n {job.namespace}"
-            raise click.UsageError(
-                f"rollout {job.name} has not ended. Without its job, devices still get what it has written,"
-                f" and nothing can stop or undo that. First run `{abort}` or `undo`,"
-                f" or add --confirm {job.name}"
-            )
+            raise click.UsageError(_unended_rollout_text(entry))
         options.announce_cluster()
         discarded = await _drop_consumer(tracker.jobs, entry, is_confirmed=confirm is not None)
         release_s = max(RELEASE_S, options.timeout_s)
@@ -184,6 +179,23 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
     lost = "" if discarded == 0 else f", with {count} that it had not delivered"
     document = {"namespace": job.namespace, "name": job.name, "deleted": True, "discarded": discarded}
     print_line(options, document, f"job {job.path} is deleted{lost}")
+
+
+def _unended_rollout_text(entry: Entry) -> str:
+    name, namespace = entry.job.name, entry.job.namespace
+    if entry.job.settings.get("goal") == rollouts.Goal.RUN and rollouts.has_passed(
+        entry.job.settings, entry.state
+    ):
+        return (
+            f"rollout {name} stands, but has not rewritten all members. Without its job, they get the change"
+            f" only with their next sync or write, and it cannot be undone. First run"
+            f" `holdfast rollout status {name} --wait -n {namespace}`, or add --confirm {name}"
+        )
+    return (
+        f"rollout {name} has not ended. Without its job, devices still get what it has written, and nothing"
+        f" can stop or undo that. First run `holdfast rollout abort {name} -n {namespace}` or `undo`,"
+        f" or add --confirm {name}"
+    )
 
 
 async def _drop_consumer(jobs: Jobs, entry: Entry, *, is_confirmed: bool) -> int | None:

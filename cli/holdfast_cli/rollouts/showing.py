@@ -39,7 +39,7 @@ def print_rollout(options: Options, rollout: Rollout, more: dict[str, Any] | Non
     lines = {
         "rollout": rollout.name + ("" if is_planned else f", started {time_text(rollout.created_ms)}"),
         "state": "planned (dry run: nothing was changed)" if is_planned else rollout.state,
-        "group": rollout.plan["standing"] and _group_text(rollout),
+        "group": group_text(rollout),
         "reason": rollout.reason,
         "problem": rollout.problem,
         "waits for": not rollout.problem and rollout.waits_for,
@@ -77,11 +77,13 @@ def _devices_text(rollout: Rollout) -> str:
     return f"{total}{' at its end' if rollout.state in ENDS else ''}: {counts_text(rollout)}"
 
 
-def _group_text(rollout: Rollout) -> str:
-    """Says for whom the change of a group counts now, whatever its worker has done."""
-    name, priority = rollout.plan["group"] or rollout.name, rollout.plan["priority"]
+def group_text(rollout: Rollout) -> str:
+    """Says for whom the change of a group counts now, with or without a worker, or returns "" for others."""
+    name, priority = rollout.plan["group"], rollout.plan["priority"]
+    if not name:
+        return ""
     if rollout.state == "standing":
-        effect = "counts for all members"
+        effect = "has reached the documents of all members"
     elif rollout.state == "planned":
         effect = "would count " + ("at once" if rollout.stands else "for all members after the last stage")
     elif rollout.state in {"aborting", "aborted"}:

@@ -69,9 +69,11 @@ async def until_settled(client: Client, name: str) -> Rollout:
             if (rollout := await client.rollouts.get(name)).is_settled:
                 return rollout
             progress = (
-                f"{name} is {rollout.state}: {showing.counts_text(rollout)}. It waits for {rollout.waits_for}"
+                f"{rollout.state} {name}: {showing.counts_text(rollout)}. It waits for {rollout.waits_for}"
             )
             text = rollout.problem or progress
+            if rollout.problem and (effect := showing.group_text(rollout)):
+                text += f". Group {effect}"
             if not await _lacks_worker(client, rollout):
                 worked_at = clock()
         except HoldfastError as failure:

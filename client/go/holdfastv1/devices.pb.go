@@ -1219,7 +1219,7 @@ type DeviceFieldChange struct {
 	Rollout string `protobuf:"bytes,8,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	// True if the rollout was reverting its value, after an abort or an undo.
 	TakenBack bool `protobuf:"varint,9,opt,name=taken_back,json=takenBack,proto3" json:"taken_back,omitempty"`
-	// The group whose default the new value is. Empty if it is none, or if the write has been dropped from the history.
+	// The group that gave the new value, or took the previous one away. Otherwise empty, as in a dropped write.
 	Group         string `protobuf:"bytes,10,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

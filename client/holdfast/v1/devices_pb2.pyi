@@ -558,7 +558,7 @@ class DeviceFieldChange(_message.Message):
     taken_back: _builtins.bool
     """True if the rollout was reverting its value, after an abort or an undo."""
     group: _builtins.str
-    """The group whose default the new value is. Empty if it is none, or if the write has been dropped from the history."""
+    """The group that gave the new value, or took the previous one away. Otherwise empty, as in a dropped write."""
     def __init__(
         self,
         *,

@@ -23,7 +23,7 @@ Row = dict[str, Any]
 """One changed field, with the keys revision, time_ms, section, path and value.
 
 If the shard still has the write, there are also author and previous. If a rollout made that write, there are
-rollout and taken_back, and if the new value is a default, there is group.
+rollout and taken_back, and if a group gave the value or took it away, there is group.
 """
 Stamped = tuple[dict[str, Any], Mapping[str, Stamp]]
 """The values of a section, and their stamps by JSON Pointer."""
@@ -93,14 +93,14 @@ def _of_write(device: str, name: str, write: Write) -> Iterator[Row]:
 
 
 def _causes(before: Document, after: Document, values: Container[patches.Path]) -> dict[patches.Path, Row]:
-    """Returns, for each field, the rollout that changed it and the group whose default it now has.
+    """Returns, for each field, the rollout that changed it and the group whose default came or went.
 
     `values` are the fields that have a value afterwards. Fields that were changed by hand are omitted.
     """
     if before.record.desired.json == after.record.desired.json:
         return {}
     try:
-        notes = Inheritance.of(after.record)
+        had, notes = Inheritance.of(before.record).inherited, Inheritance.of(after.record)
     except DAMAGE:
         raise after.foreign() from None
     causes: dict[patches.Path, Row] = {}
@@ -108,7 +108,9 @@ def _causes(before: Document, after: Document, values: Container[patches.Path]) 
         is_own = path in notes.unset or (path in values and path not in notes.inherited)
         if not (mark.group and is_own):  # any write may withdraw a trial record in passing
             causes[path] = {"rollout": mark.name, "taken_back": is_taken_back}
-    for path, group in notes.inherited.items():
+    is_live = after.record.created_ms and not after.record.row_deleted
+    lost = {path: had[path] for path in had if is_live and path not in values and path not in notes.unset}
+    for path, group in (lost | notes.inherited).items():
         if group != FALLBACK:
             causes[path] = causes.get(path, {}) | {"group": group}
     return causes
