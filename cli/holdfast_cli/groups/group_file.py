@@ -33,7 +33,7 @@ _TYPES: Final[dict[str, tuple[type, str]]] = {
     "all_devices": (bool, "true or false"),
     "priority": (int, "a whole number"),
 }
-_IGNORED: Final = ("candidates", "members", "default_problems")
+_IGNORED: Final = ("candidates", "number", "members", "default_problems")
 """What commands print about a group besides its rule."""
 _SHAPE: Final = (
     '{"groups": [{"name": ..., "labels": {...}, "values": {...}}]}, or a [[groups]] table for each'

@@ -168,7 +168,7 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
                 f" To delete only the job, add --confirm {job.name}"
             )
         if confirm is None and job.kind == rollouts.KIND and entry.phase != "done":
-            raise click.UsageError(_unended_rollout_text(entry))
+            raise click.UsageError(_unended_rollout_text(entry, await tracker.jobs.state(job)))
         options.announce_cluster()
         discarded = await _drop_consumer(tracker.jobs, entry, is_confirmed=confirm is not None)
         release_s = max(RELEASE_S, options.timeout_s)
@@ -181,11 +181,9 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
     print_line(options, document, f"job {job.path} is deleted{lost}")
 
 
-def _unended_rollout_text(entry: Entry) -> str:
-    name, namespace = entry.job.name, entry.job.namespace
-    if entry.job.settings.get("goal") == rollouts.Goal.RUN and rollouts.has_passed(
-        entry.job.settings, entry.state
-    ):
+def _unended_rollout_text(entry: Entry, saved: Fields) -> str:
+    name, namespace, settings = entry.job.name, entry.job.namespace, entry.job.settings
+    if settings.get("goal") == rollouts.Goal.RUN and rollouts.has_passed(settings, saved):
         return (
             f"rollout {name} stands, but has not rewritten all members. Without its job, they get the change"
             f" only with their next sync or write, and it cannot be undone. First run"
