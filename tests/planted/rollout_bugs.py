@@ -68,8 +68,8 @@ _IN_ANY_RUN = (
             Edit(_STEPS, "mark.step >= request.step", "mark.step > request.step"),
             Edit(
                 _FLEET,
-                "if mark is not None and not mark.withdrawn:\n            if paths",
-                "if False:\n            if paths",
+                "if not change.selects(document) or (mark is not None and _is_served(mark)):",
+                "if not change.selects(document):",
             ),
         ),
     ),
@@ -101,7 +101,7 @@ _BY_SCHEDULE = (
         "An abort leaves the change with the devices that have not fetched it.",
         _DESIGN,
         "A device of the canary is offline until after the abort.",
-        (Edit(_JOB, "{**_WITHDRAW, **self._suspects", "{**self._suspects"),),
+        (Edit(_JOB, 'self._end("aborted", _WITHDRAW)', 'self._end("aborted", {})'),),
     ),
     Bug(
         "rollout-pending-answers",

@@ -112,7 +112,7 @@ async def test_a_device_that_is_overwritten_while_it_soaks_must_still_be_heard_a
 
 @in_world
 async def test_writes_do_not_postpone_the_deadline_of_a_device_that_hangs(world):
-    """A bridge pushes each uncovered default to it."""
+    """A bridge pushes its settings to it after each write."""
     hung = await half_hangs(world, GROUP)
     worker = asyncio.create_task(world.work("it"))
     for name in itertools.islice(itertools.cycle(hung), DEADLINE_S + 5):
@@ -154,14 +154,11 @@ async def test_a_device_that_is_overwritten_before_it_fetches_is_replaced(world,
 
 
 @pytest.mark.parametrize(
-    ("plan", "write", "report", "reached"),
-    [({}, "row", "new", 2), (GROUP, "row", "new", 4), (GROUP, "move", "new", 4), (GROUP, "row", "old", 2)],
+    ("plan", "write", "report"),
+    [({}, "row", "new"), (GROUP, "row", "new"), (GROUP, "move", "new"), (GROUP, "row", "old")],
 )
 @in_world
-async def test_a_device_that_is_overwritten_after_its_fetch_advances_no_stage(
-    world, plan, write, report, reached
-):
-    """Only a group replaces it, and only if it has run the value."""
+async def test_a_device_that_is_overwritten_after_its_fetch_advances_no_stage(world, plan, write, report):
     await members(world)
     await world.start("it", {"fw": "new"}, canary_devices=2, **plan)
     await world.work("it", 1)
@@ -173,7 +170,7 @@ async def test_a_device_that_is_overwritten_after_its_fetch_advances_no_stage(
 
     found = await world.work("it", 5 * DEADLINE_S)
 
-    assert (found.stage, len(world.ever(fw="new"))) == (1, reached)
+    assert (found.stage, len(world.ever(fw="new"))) == (1, 2)
 
 
 @in_world
@@ -189,7 +186,7 @@ async def test_good_devices_that_are_overwritten_are_not_replaced_while_others_h
 
 @pytest.mark.parametrize("has_answered", [False, True])
 @in_world
-async def test_a_group_whose_members_all_get_own_values_still_stands(world, has_answered):
+async def test_a_group_whose_members_all_get_own_values_does_not_stand_untried(world, has_answered):
     await members(world, 4)
     await world.start("it", {"fw": "new"}, canary_devices=1, **GROUP)
     await world.work("it", 1)
@@ -198,7 +195,9 @@ async def test_a_group_whose_members_all_get_own_values_still_stands(world, has_
     for name in list(world.history):
         await WRITES["row"](world, name)
 
-    assert (await world.work("it", 5 * DEADLINE_S)).state == "standing"
+    found = await world.work("it", 5 * DEADLINE_S)
+
+    assert (found.state, found.stands) == ("running", False)
 
 
 @in_world
@@ -209,12 +208,11 @@ async def test_a_device_that_returns_to_its_group_keeps_its_place_in_the_canary(
     (name,) = world.ever(fw="new")
     await answer(world, [name], fw="new")
     await there_and_back(world, name)
-    await world.work("it", 1)
-    assert world.ever(fw="new") == {name}
-
     world.devices = [asyncio.create_task(world.live(name)) for name in world.history]
 
-    assert (await world.work("it", 10 * SOAK_S)).state == "standing"
+    found = await world.work("it", 10 * SOAK_S)
+
+    assert ("only 0 of the 1 devices" in found.problem, world.ever(fw="new")) == (True, {name})
 
 
 @in_world
@@ -289,7 +287,7 @@ async def test_a_row_does_not_hide_that_a_device_has_refused_the_value(world, pl
 @pytest.mark.parametrize("is_own_before", [False, True])
 @in_world
 async def test_a_canary_does_not_pass_on_the_harmless_part_of_the_defaults(world, is_own_before):
-    """Devices that take all of them go first, and one that loses a part is replaced."""
+    """Devices that take all of them go first, and one that loses a part proves nothing."""
     await members(world)
     for name in list(world.history)[2:] * is_own_before:
         await WRITES["row"](world, name)
@@ -304,7 +302,9 @@ async def test_a_canary_does_not_pass_on_the_harmless_part_of_the_defaults(world
 
     found = await world.work("it", 3 * DEADLINE_S)
 
-    assert (found.state, found.stage, found.counts["failed"]) == ("aborted", 1, 2)
+    assert (found.state, found.stage, found.counts["failed"]) == (
+        ("aborted", 1, 2) if is_own_before else ("running", 1, 0)
+    )
 
 
 @in_world
@@ -316,23 +316,6 @@ async def test_a_group_of_devices_with_own_values_waits_for_its_only_canary(worl
     await world.work("it", 1)
 
     assert (await world.work("it", 1)).state == "running"
-
-
-@pytest.mark.parametrize("write", ["patch", "move"])
-@in_world
-async def test_a_device_that_reports_the_value_after_it_has_lost_it_is_replaced(world, write):
-    await members(world, 6)
-    await world.start("it", {"fw": "new"}, canary_devices=1, **GROUP)
-    await world.work("it", 1)
-    (name,) = world.ever(fw="new")
-    await world.sync(name)
-    await WRITES[write](world, name)
-    await world.work("it", 1)
-
-    await world.sync(name, {"fw": "new"})
-    world.devices = [asyncio.create_task(world.live(name)) for name in world.history]
-
-    assert (await world.work("it", 5 * DEADLINE_S)).state == "standing"
 
 
 @in_world

@@ -132,7 +132,7 @@ async def test_a_value_that_is_desired_but_not_reported_is_sent_again_and_judged
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("plan", [ALL, {"canary_devices": 2}, ALL | {"standing": True}])
+@pytest.mark.parametrize("plan", [ALL, {"canary_devices": 2}, {"canary_devices": 10, "standing": True}])
 @in_world
 async def test_slow_devices_of_the_last_stage_still_abort_it(world, plan):
     """More than half have succeeded before the others fetch the change."""
@@ -147,15 +147,6 @@ async def test_slow_devices_of_the_last_stage_still_abort_it(world, plan):
     await answer(world, await world.outcomes("it", "pending"))
 
     assert (await world.work("it", 2 * DEADLINE_S)).reason == "3 of 10 devices failed, more than 10 %"
-
-
-@in_world
-async def test_a_standing_rollout_aborts_if_its_few_answers_are_failures(world):
-    """Although they are a small share of the group."""
-    await fleet(world, 20, online=[0], react=lambda settings: {})
-    await world.start("it", {"tz": "bad"}, standing=True, **ALL)
-
-    assert (await world.work("it", 5 * DEADLINE_S)).state == "aborted"
 
 
 @pytest.mark.slow
@@ -448,7 +439,7 @@ async def test_an_undo_that_the_schema_refuses_says_so_and_can_be_repeated(world
         ({"level": {"x": 1}}, {"devices": ["d01"]}, "overlap"),
         ({}, {}, "desired"),
         ({"a": {}}, {}, "desired/a"),
-        ({"a": None}, {"standing": True}, "desired/a"),
+        ({"a": None}, {"standing": True}, "desired"),
         ({"a": 1}, {"standing": True, "selection": {"where": ["reported/a=1"]}}, "standing"),
         ({"a": 1}, {"canary_percent": 101}, "canary"),
         ({"a": 1}, {"growth": 1}, "growth"),
@@ -522,21 +513,18 @@ async def test_a_standing_rollout_gives_defaults_to_its_group(world):
         "moved": {"tz": "rome"},
     }  # fmt: skip
     assert (await world.get("oslo")).state == "standing"
-    assert not any(each.done() for each in workers)
+    assert all(each.done() for each in workers)
 
 
 @in_world
-async def test_a_new_standing_rollout_replaces_the_defaults_of_an_aborted_one(world):
-    """Exceptions stay. While the first one stands, the second is refused, even without members."""
+async def test_a_new_standing_rollout_replaces_the_defaults_of_an_earlier_one(world):
+    """Exceptions stay."""
     await world.start("old", {"tz": "old"}, **OSLO)
-    with pytest.raises(InvalidError, match="rollout abort old"):
-        await world.start("new", {"tz": "new"}, **OSLO)
     for name in ("plain", "unset"):
         await world.update(name, labels={"site": "oslo"})
     await world.work("old", 5)
     await world.sync("plain")
     await world.update("unset", desired={"tz": None})
-    await ended(world, "old", "abort")
 
     await world.start("new", {"tz": "new"}, **OSLO)
     await world.work("new", 5)

@@ -11,7 +11,6 @@ from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, STATES
 from holdfast._shared.jobs.records import Job
 from holdfast_node.rollouts import selecting, survey
 from holdfast_node.rollouts.methods import Methods
-from holdfast_node.rollouts.records import Records
 from holdfast_worker.rollout import job
 from holdfast_worker.rollout.search import Search
 from holdfast_worker.run import Run
@@ -73,12 +72,6 @@ class Fleet:
 
         self.tasks[name] = asyncio.create_task(keep_working())
 
-    async def gets(self, name, value, within_s=60):
-        async def has_it():
-            return (await self.devices.get_desired(name)).get("tone") == value
-
-        await until(has_it, f"{name} has the tone {value}", within_s)
-
     async def reaches(self, name, state, within_s=60):
         async def has_reached():
             return (await self.rollouts.get(name)).state == state
@@ -118,91 +111,34 @@ async def test_a_fast_rollout_searches_ahead_but_stays_within_its_stage(cluster,
 
 
 @with_cluster()
-async def test_a_group_rests_until_its_members_change_or_a_deadline_passes(cluster, work):
+async def test_a_change_that_stands_reads_each_member_once_and_then_needs_no_worker(cluster, work):
     async with Fleet(cluster) as fleet:
         await fleet.start("group", {"tone": 1}, labels={"site": "lamp-00"}, **GROUP)
-        await fleet.gets(NAMES[0], 1)
-        await asyncio.sleep(10)
-        assert work.keys() - {"surveys"} == set(NAMES[:10])
-
         work.clear()
-        for number in range(30):
-            await fleet.devices.update(NAMES[0], reported={"battery": number})
-            await fleet.move(NAMES[50], f"elsewhere-{number}")
-            await asyncio.sleep(1)
-        assert not work
+        await fleet.tasks["group"]
 
-        await fleet.move(NAMES[50], "lamp-00")
-        await fleet.gets(NAMES[50], 1, within_s=1)
-        await asyncio.sleep(10)
-        assert work.keys() - {"surveys"} == {NAMES[50]}
-        assert +Counter((await fleet.rollouts.get("group")).counts) == {"pending": 11}
+        del work["surveys"]
+        assert work == dict.fromkeys(NAMES[:10], 1)
+        assert {each.name async for each in fleet.devices.list(where="desired/tone=1")} == {*NAMES[:10]}
+        assert +Counter((await fleet.reaches("group", "standing")).counts) == {"pending": 10}
 
-        await fleet.move(NAMES[50], "elsewhere")
-        await fleet.gets(NAMES[50], None, within_s=1)
-        await asyncio.sleep(10)
-        assert +Counter((await fleet.rollouts.get("group")).counts) == {"pending": 10}
 
-        await fleet.devices.sync(NAMES[1])
-        await asyncio.sleep(10)
+@with_cluster()
+async def test_shards_foresee_and_judge_the_canary_of_a_group_alone(cluster, work):
+    async with Fleet(cluster) as fleet:
+        await fleet.devices.update(NAMES[0], {"tone": 2})
+        plan = GROUP | {"labels": {"site": "lamp-00"}, "canary": 2, "deadline": 3}
         work.clear()
-        await asyncio.sleep(8)
-        assert not work
-        assert "1 of 1 devices failed" in (await fleet.reaches("group", "aborted", within_s=40)).reason
+        planned = await fleet.rollouts.start("bad", {"tone": 9}, dry_run=True, **plan)
+        assert (work, +Counter(planned.counts)) == (
+            dict.fromkeys(NAMES[:10], 1),
+            {"waiting": 9, "overridden": 1},
+        )
 
+        await fleet.start("bad", {"tone": 9}, **plan)
+        await asyncio.sleep(2)
+        fetches, _ = [each.name async for each in fleet.devices.list(where="desired/tone=9")]
+        await fleet.devices.sync(fetches)
+        await fleet.reaches("bad", "aborted")
 
-@with_cluster()
-async def test_joining_does_not_read_all_groups_for_each_device(cluster, monkeypatch):
-    """Each node reads them once, and again when another group has started."""
-    reads, read = [], Records._read_groups
-    monkeypatch.setattr(Records, "_read_groups", lambda records: reads.append(1) or read(records))
-    async with Fleet(cluster) as fleet:
-        for number in range(2):
-            await fleet.start(f"g{number}", {"tone": number}, labels={"site": f"lamp-0{number}"}, **GROUP)
-            await fleet.gets(NAMES[10 * number], number)
-            await asyncio.sleep(0.5)
-        reads.clear()
-        for number in range(10):
-            await fleet.move(f"new-{number}", "lamp-01")
-            await fleet.gets(f"new-{number}", 1)
-        assert len(reads) <= 3
-
-        reads.clear()
-        await fleet.start("g2", {"tone": 2}, labels={"site": "lamp-02"}, **GROUP)
-        await fleet.gets(NAMES[20], 2)
-        assert reads
-
-
-@with_cluster()
-async def test_groups_share_a_watch_that_outlives_its_first_job_and_a_leader(cluster):
-    async with Fleet(cluster) as fleet:
-        for number in range(3):
-            await fleet.start(f"g{number}", {"tone": number}, labels={"site": f"lamp-0{number}"}, **GROUP)
-            await fleet.gets(NAMES[10 * number], number)
-        await asyncio.sleep(5)
-        nodes = (await cluster.ask("GetNamespaceFigures", name="fleet")).nodes
-        assert sum(node.watches for node in nodes) == 6
-
-        fleet.tasks["g0"].cancel()
-        await fleet.move("new-1", "lamp-01")
-        await fleet.gets("new-1", 1, within_s=5)
-        await asyncio.sleep(5)
-        cluster.nodes[3].kill()
-        await fleet.move("new-2", "lamp-02")
-        await fleet.gets("new-2", 2, within_s=10)
-
-
-@with_cluster()
-async def test_shards_judge_a_group_alone_unless_an_older_one_can_have_its_devices(cluster, work):
-    async with Fleet(cluster) as fleet:
-        await fleet.start("first", {"tone": 1}, labels={"site": "lamp-00"}, **GROUP)
-        await fleet.start("by-model", {"hue": 1}, labels={"model": "none"}, **GROUP)
-        await fleet.gets(NAMES[0], 1)
-
-        async def reads_of_a_member(desired):
-            work.clear()
-            await fleet.rollouts.start("next", desired, labels={"site": "lamp-01"}, dry_run=True, **GROUP)
-            return work[NAMES[10]]
-
-        assert await reads_of_a_member({"tone": 2}) == 1
-        assert await reads_of_a_member({"hue": 2}) == 2
+        assert [each.name async for each in fleet.devices.list(where="desired/tone=9")] == [fetches]

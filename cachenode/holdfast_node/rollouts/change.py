@@ -30,6 +30,7 @@ from holdfast_node.rollouts.verdicts import undo_soak_ms
 
 PATCH_CHARS: Final = 200
 """The length of a patch beyond which the work on a document grows with it."""
+_ANY: Final = Conditions()
 
 
 class Draft(NamedTuple):
@@ -97,7 +98,7 @@ class Change:
         size = len(document.record.desired.json) + len(self.plan.desired)
         return bool(document.record.marks or size > SMALL_CHARS)
 
-    def draft(self, document: Document, conditions: Conditions) -> Draft:
+    def draft(self, document: Document, conditions: Conditions = _ANY) -> Draft:
         settings = Settings(document, conditions)
         own, held = settings.own, [*layers.ordinary_paths(document), *self.values]
         composition = settings.compose(layers.laid_over(own, self.values), held=held)
@@ -166,7 +167,10 @@ class Change:
         if not document.is_unknown("desired"):
             settings.store(composition)
 
-    def take_back(self, document: Document, mark: Mark, step: int, conditions: Conditions) -> None:
+    def take_back(self, document: Document, step: int, conditions: Conditions = _ANY) -> None:
+        if (mark := marks.find(document, self.id)) is None:
+            self.block(document, step, conditions)
+            return
         held, fields = layers.held_paths(document, mark), mark.fields
         settings, composition, stack = self.restored(document, mark, conditions)
         changed = self._to_confirm(mark, held, composition.desired)

@@ -147,17 +147,12 @@ class Fleet:
             return self._give(document, mark, step)
         if action is Action.REFILL:
             return mark is not None and self._refill(document, mark, step)
-        is_ordinary = not self.change.plan.standing  # only its rule can take back the change of a group
-        return is_ordinary and self._take_back(document, mark, step, action)
-
-    def _take_back(self, document: Document, mark: Mark | None, step: int, action: Action) -> bool:
-        if mark is None:
-            self.change.block(document, step, self._around.conditions)
-            return True
-        if action is Action.WITHDRAW and self._keeps_after_abort(document, mark):
+        if self.change.plan.standing:  # only its rule can take it back
             return False
-        self.change.take_back(document, mark, step, self._around.conditions)
-        return True
+        is_kept = action is Action.WITHDRAW and mark is not None and self._keeps_after_abort(document, mark)
+        if not is_kept:
+            self.change.take_back(document, step, self._around.conditions)
+        return not is_kept
 
     def _keeps_after_abort(self, document: Document, mark: Mark) -> bool:
         if mark.withdrawn or marks.is_new(mark):

@@ -141,7 +141,8 @@ class Rollout:
     async def _judge_stage(self, rest_factor: int) -> None:
         """Counts the devices that were written, and all others only if the decision depends on them."""
         state = self._state
-        actions = _REFILL if state.limit < self._settings.total else {}
+        # A member that has lost a group's change may want it again, so it gives up its place in any stage.
+        actions = _REFILL if self._plan.standing or state.limit < self._settings.total else {}
         tally = await self._count(rest_factor, actions, only_marked=True)
         if tally.stands:  # the job's state is older than the rule, as after a restore
             state.passed, state.problem = True, ""
@@ -227,7 +228,8 @@ class Rollout:
             self._state.step = max(self._state.step, *(page.step for page in pages))  # after a restore
             if actions is _REWRITE:
                 self._show_rewritten(totals)
-            if listed := devices_in(pages):
+            # A survey also lists the devices whose verdict has the name of a wanted outcome.
+            if listed := [each for each in devices_in(pages) if each.outcome in actions]:
                 if is_paced:
                     await self._wait_for_rate(len(listed))  # here it holds no slot
                 async with self._counting.one(due_at := self._count_due_at(actions)):

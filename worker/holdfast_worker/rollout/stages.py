@@ -204,7 +204,7 @@ def _judge_stage(state: State, plan: RolloutPlan, tally: Tally) -> None:
     if has_places and not is_last:
         state.search, state.has_searched_again = 0, True
     elif _has_passed(state, plan, tally, is_last=is_last) and not tally.counts[Outcome.TRYING]:
-        needed = tally.have_it + tally.counts[DELETED] if is_last else state.limit + 1
+        needed = max(1, tally.have_it + tally.counts[DELETED]) if is_last else state.limit + 1
         _after_stage(state, plan, tally, needed, is_last=is_last)
 
 
@@ -224,7 +224,7 @@ def _after_stage(state: State, plan: RolloutPlan, tally: Tally, needed: int, *, 
     loss = "no device has kept the change: they were overwritten, or have left the selection"
     if is_lost and not plan.standing:
         state.reason = loss
-    elif is_lost:  # later members would get it untried
+    elif is_lost and state.places < state.limit:  # later members would get it untried
         state.problem = (
             f"{loss}. Reset these fields on other members so that they try it, or abort it and start a new"
             " one with --canary 100%"

@@ -240,12 +240,15 @@ class Settings:
             candidates = trials.candidates(document) if candidates is None else candidates
             restored, unsent = marks.restored_fallbacks(document.record) | restored, trials.unsent(document)
         restored = {at: it for at, it in restored.items() if patches.is_identical(patches.at(own, at), it)}
+        # Where nothing is offered, a fallback has to stay among the own values.
+        closed = PathSet([*notes.unset, *(held or ())])
+        restored = {at: it for at, it in restored.items() if not closed.overlaps(at)}
         own = composing.without(own, restored) if restored else own
         offers = composing.offers_of_groups(self.rules(), candidates or {}, notes.winners)
         offers += (unknown := self._offers_of_unknown())
         if known := notes.fallbacks | restored:
             offers.append(composing.offer_of_fallbacks({at: known[at] for at in known if at not in unsent}))
-        composed, withheld = self._fitted(own, offers, PathSet([*notes.unset, *(held or ())]))
+        composed, withheld = self._fitted(own, offers, closed)
         sources = {group for group, _ in composed.sources.values()}
         problems = {group: _UNKNOWN for group, _ in unknown if group in sources}
         return Composition(composed, problems | withheld, known)
@@ -354,7 +357,7 @@ class Settings:
         gone = sorted(path for path in gone if patches.at(desired, path) is None)
         self.lost = {path: patches.at(self.before, path) for path in gone if not unset.overlaps(path)}
         notes = replace(self.notes, inherited=inherited)
-        notes.unset = [path for path in notes.unset if patches.at(desired, path) is None]
+        notes.unset = self._unset_after(desired)
         notes.fallbacks = self._fallbacks_after(composition, [at for at in gone if at not in unsent])
         notes.winners = {at: it for at, it in notes.winners.items() if any(it == rule.name for rule in rules)}
         notes.problems = {it: _OLD_WINNER for at, it in notes.winners.items() if inherited.get(at) == it}
@@ -364,6 +367,14 @@ class Settings:
         has_new_notes = notes.store(document.record, digest)
         document.must_be_stored |= has_new_notes
         document.has_recomposed |= has_new_notes or has_new_rules
+
+    def _unset_after(self, desired: Json) -> list[Path]:
+        """A value ends an unset, unless it comes from an ordinary rollout or from the undo of one."""
+        document, unset = self._document, self.notes.unset
+        if not unset:
+            return unset
+        passing = PathSet([*layers.ordinary_paths(document), *marks.restored_fallbacks(document.record)])
+        return [path for path in unset if patches.at(desired, path) is None or passing.overlaps(path)]
 
     def _fallbacks_after(self, composition: Composition, gone: list[Path]) -> dict[Path, Any]:
         """Returns `Inheritance.fallbacks` for these settings. `gone` are the defaults that they lack."""
