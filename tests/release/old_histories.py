@@ -186,12 +186,23 @@ class History(Run):
     def settings(self):
         return {name: self.document(name).values("desired") for name in NAMES}
 
+    async def forget_covered(self):
+        """Today, the default of an aborted or deleted rollout does not return once an own value covers it."""
+        for name in NAMES:
+            document = self.document(name)
+            for mark in document.record.marks:
+                if mark.name not in self.active:
+                    mark.covered = ""
+            keys, value = self.world.keys.store.keys, document.encoded()
+            keys[name.encode()] = keys[name.encode()]._replace(value=value)
+
     async def later(self):
         """Undoes all rollouts in any order, between resets. Returns each step with the settings after it."""
         steps = [("undo", name) for name in self.rollouts]
         steps += [("reset", self.random.choice(NAMES), self.random.choice(PATHS)) for _ in range(4)]
         self.random.shuffle(steps)
         self.active = {it: None for it in self.active if (await self.world.get(it)).state == "standing"}
+        await self.forget_covered()
         await self.settle()
         outcomes = [(("sync", ""), self.settings())]
         for kind, name, *paths in steps:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import copy
 import zlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -160,6 +160,7 @@ class _Conversion:
             visible = (at for at in layers.held_paths(self._document, mark) if at in sources)
             self._notes.inherited |= dict.fromkeys(visible, self._names[mark.id])
         self._note_fallbacks(may_use_reports=has_bridge or not record.HasField("row_version"))
+        self._keep_hidden()
         self._note_unset()
         self._mend_predecessors()
         covered = {path: self._names[mark.id] for mark in self._old for path in _covered_of(mark)}
@@ -216,21 +217,19 @@ class _Conversion:
         known = {each.path for each in marks.fields_of(mark)}
         return [at for at in self._document.groups.by_change[mark.id].fields_of(change) if at not in known]
 
-    def _mend_predecessors(self) -> None:
-        """Leaves the ordinary rollouts only own values to restore.
+    def _keep_hidden(self) -> None:
+        """Makes a fallback of a default that another rollout lies over, if no rule can give it again."""
+        for mark in self._old:
+            values = {} if mark.id in self._document.groups.by_change else _present(self.values[mark.id])
+            visible = layers.held_paths(self._document, mark)
+            self._notes.fallbacks |= {path: it for path, it in values.items() if path not in visible}
 
-        The default of an unknown group is stored nowhere else, so below such a rollout it becomes one.
-        """
-        own, sources = self.base, self._sources()
+    def _mend_predecessors(self) -> None:
+        """Leaves the ordinary rollouts only own values to restore."""
+        own = self.base
         for mark in self._every:
             if not mark.standing:
                 own = _laid(own, mark, self.values[mark.id])
-            elif (name := self._names[mark.id]).startswith(PREFIX):
-                values = _present(self.values[mark.id]).items()
-                hidden = {
-                    at: it for at, it in values if sources[at] == name and at not in self._notes.inherited
-                }
-                own = layers.laid_over(own, hidden)
 
     def _make_trial_record(self, mark: Mark) -> None:
         """The mark of a rollout that no rule knows stays only for what the device has yet to confirm."""
@@ -329,24 +328,25 @@ class Loan:
         """Turns the trial records into old marks again. Returns whether those express the settings."""
         document, record, defaults = self._document, self._document.record, self.defaults()
         desired, fallbacks = marks.values_of(record.desired), Inheritance.of(record).fallbacks
-        settings = composing.without(desired, defaults)
+        settings, gained = composing.without(desired, defaults), defaults.keys() - self.lent.keys()
         values = _lifted(settings, [mark for mark in record.marks[:] if not mark.group])
         for path, value in self._beneath.items():
             if fallbacks.get(path) is not None and patches.at(settings, path) is None:
                 marks.assign(settings, path, value)
         for mark in record.marks[:]:
             if mark.id in self._saved:
-                values[mark.id] = self._make_old(mark, [at for at in defaults if defaults[at] == mark.group])
+                values[mark.id] = self._make_old(mark, gained)
             settings = _laid(settings, mark, values.get(mark.id, {}))
         record.ClearField("inheritance")
         document.groups = self._groups
         return not patches.difference(desired, settings)
 
-    def _make_old(self, mark: Mark, applying: list[Path]) -> Values:
-        """Returns the values that the mark then holds. `applying` has those that the device has."""
+    def _make_old(self, mark: Mark, gained: Collection[Path]) -> Values:
+        """Returns the values that the mark then holds. `gained` are the defaults that the device has got."""
         saved = self._saved[mark.id]
         defaults = _covered_of(saved) | self._values[mark.id]
-        uncovered = [path for path in applying if path not in self._values[mark.id]]
+        offered = self._document.groups.by_change[mark.id].defaults
+        uncovered = [path for path in offered if path in gained]
         fields = [
             it for it in marks.fields_of(mark) if it.path not in uncovered or it.holder == Holder.UNCONFIRMED
         ]
