@@ -10,7 +10,7 @@ import json
 import sys
 from contextlib import suppress
 
-from holdfast._shared.documents import marks, methods, patches, rows
+from holdfast._shared.documents import layers, marks, methods, patches, rows
 from holdfast._shared.documents.document import Document
 from holdfast.errors import InvalidError
 from holdfast.v1 import cache_pb2, devices_pb2
@@ -49,6 +49,7 @@ class History(Run):
         stored = {"devices": await dump(self.world.keys), "jobs": await dump(self.world.jobs)}
         stored["now_ms"] = self.world.keys.now_ms
         stored |= {"story": self.story, "meanwhile": [await self.meanwhile() for _ in range(MEANWHILE)]}
+        stored["outside"] = [name for name in NAMES if self.has_hidden_default_outside(name)]
         return stored | {"later": await self.later()}
 
     async def begin(self, name):
@@ -186,6 +187,12 @@ class History(Run):
     def settings(self):
         return {name: self.document(name).values("desired") for name in NAMES}
 
+    def has_hidden_default_outside(self, name):
+        """Returns whether a rollout lies over the default of an aborted group that the device has left."""
+        document = self.document(name)
+        left = (it for it in document.record.marks if it.standing and not marks.has_labels(document, it))
+        return any(layers.held_paths(document, it) != marks.paths_of(it) for it in left)
+
     async def forget_covered(self):
         """Today, the default of an aborted or deleted rollout does not return once an own value covers it."""
         for name in NAMES:
@@ -201,7 +208,8 @@ class History(Run):
         steps = [("undo", name) for name in self.rollouts]
         steps += [("reset", self.random.choice(NAMES), self.random.choice(PATHS)) for _ in range(4)]
         self.random.shuffle(steps)
-        self.active = {it: None for it in self.active if (await self.world.get(it)).state == "standing"}
+        rollouts = [await self.world.get(name) for name in self.active]
+        self.active = {it.name: None for it in rollouts if it.state == "standing" or it.limit >= it.total}
         await self.forget_covered()
         await self.settle()
         outcomes = [(("sync", ""), self.settings())]

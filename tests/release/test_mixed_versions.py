@@ -20,11 +20,12 @@ from holdfast_chaos.cluster import releases
 from holdfast_node.feature_levels import LEVEL_MAX
 
 from tests.integration.placement_calls import Placement
-from tests.integration.process_cluster import NodeProcess, ProcessCluster, eventually, verified
+from tests.integration.process_cluster import ProcessCluster, eventually, verified
 from tests.integration.secured_cluster import command
 from tests.release import released, using
 from tests.release.stored_cluster import SPLITS, lead_all, write
 from tests.release.stored_features import connect
+from tests.release.upgrading import finalize, restart
 from tests.release.working import sql, worker
 from tests.repo.sources import ROOT
 
@@ -51,18 +52,6 @@ def cluster(tmp_path: Path, release: Environment) -> Iterator[ProcessCluster]:
     with closing(ProcessCluster(tmp_path, splits=SPLITS, environment=release)) as running:
         running.start(init=True)
         yield running
-
-
-def restart(cluster: ProcessCluster, node: NodeProcess, environment: Environment) -> None:
-    assert node.stop() == 0, node.log()
-    cluster.environment = environment
-    cluster.start()
-
-
-def finalize(cluster: ProcessCluster) -> None:
-    eventually(lambda: not command(cluster, "cluster upgrade")["waits_for"], "all nodes report")
-    assert command(cluster, "cluster upgrade --finalize")["changed"]
-    eventually(lambda: not command(cluster, "cluster upgrade")["groups_behind"], "all shards have the level")
 
 
 def test_nodes_of_two_versions_replicate_the_same_state(

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 from holdfast._fake_store import Record
-from holdfast._shared.documents import composing, gate, methods, patches
+from holdfast._shared.documents import composing, gate, marks, methods, patches
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.groups import NO_GROUPS
 from holdfast.errors import BusyError
@@ -48,17 +48,30 @@ def histories(first, end):
     return [*map(json.loads, output.splitlines())]
 
 
+def values_in(settings):
+    return {path: value for path, value in patches.fields(settings).items() if value != {}}
+
+
 def as_070_reads(value):
-    """The settings, and for each mark who holds its fields, what they replace, and the covered defaults."""
+    """The settings, and for each mark its defaults, or who holds its fields and what they replace."""
     document, layers = Document("", value, 2**40, 0), []
     assert not document.record.HasField("inheritance")
-    for mark in document.record.marks:
+    below = document.values("desired")
+    for mark in reversed(document.record.marks):
         assert not mark.group
-        decisions = (it for it in json.loads(mark.fields or "[]") if it[3] not in NOTES)
-        fields = sorted(((path, predecessor, holder) for path, _, predecessor, holder in decisions), key=str)
+        fields = [it for it in marks.fields_of(mark) if it.holder not in NOTES]
+        held = [it for it in fields if it.holder == marks.Holder.ROLLOUT]
         covered = json.loads(OldMark.FromString(mark.SerializeToString()).covered or "[]")
-        layers.append((mark.name, mark.standing, mark.withdrawn, fields, sorted(covered)))
-    return document.values("desired"), layers
+        values = {tuple(path): it for path, it in covered} | {
+            it.path: patches.at(below, it.path) for it in held
+        }
+        by_hand = {it.path for it in fields if it.holder == marks.Holder.HAND}
+        layers.append((mark.name, mark.standing, mark.withdrawn, values, by_hand))
+        for field in held:
+            marks.restore(below, field)
+        if not mark.standing:
+            layers.append({it.path: it.predecessor for it in held})
+    return values_in(document.values("desired")), layers
 
 
 class Upgrade:
@@ -81,9 +94,13 @@ class Upgrade:
         for write, documents in self.history["meanwhile"]:
             await self.meanwhile(write, documents)
         world.group_store.groups = old_jobs.groups_of(records)
+        names = self.names
         for step, settings in self.history["later"]:
             await self.later(*step)
-            assert {name: await self.sync(name, settings[name]) for name in self.names} == settings, step
+            for name in names:
+                assert await self.sync(name, settings[name]) == values_in(settings[name]), (name, step)
+            # Today, a group's default never returns to a device that has left the group.
+            names = [name for name in names if name not in self.history["outside"]]
 
     async def meanwhile(self, write, documents):
         if "undo" in write:
@@ -109,7 +126,8 @@ class Upgrade:
         await self.world.sync(name, settings := await self.world.sync(name))
         shown = await methods.get(self.world.keys, DevicesGetRequest(device=name))
         fallbacks = map(patches.path_of, shown.document.fallbacks)
-        return composing.without(settings, [it for it in fallbacks if patches.at(expected, it) is None])
+        more = [path for path in fallbacks if patches.at(expected, path) is None]
+        return values_in(composing.without(settings, more))
 
 
 def compare(history):

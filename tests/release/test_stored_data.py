@@ -274,7 +274,6 @@ class TestRelease030(TestRelease020):
     def test_stored_rollouts_go_on(self, cluster: ProcessCluster, worker: ExitStack) -> None:
         """Each from its state. An undo finds the earlier values that the release has stored."""
         with connect(cluster, METERS) as client:
-            client.devices.update("newcomer", labels={"group": "snapshot-standing"})
             client.rollouts.resume("snapshot-paused")
             for name in ("snapshot-done", "tail-aborted"):
                 client.rollouts.undo(name)
@@ -286,7 +285,6 @@ class TestRelease030(TestRelease020):
                 follow_rollout(client, name, is_undone=True)
             for name, state in (ends | {"tail-aborting": "aborted"}).items():
                 assert (client.rollouts.wait(name).state, levels(client, name)) == (state, [0, 1])
-            eventually(lambda: client.devices.get("newcomer").desired == {"level": 9}, "it has the default")
             assert client.rollouts.get("tail-paused").state == "paused"
 
     def test_the_previous_release_goes_on_with_what_todays_code_has_stored(
@@ -327,6 +325,11 @@ class TestRelease030(TestRelease020):
             lambda: not command(cluster, "cluster upgrade")["groups_behind"], "all shards have the level"
         )
         with connect(cluster, METERS) as client, stored_features.working(cluster, source, ""):
+            client.devices.update("newcomer", labels={"group": "snapshot-standing"})
+            assert client.devices.get_desired("newcomer") == {"level": 9}
+            client.rollouts.undo("snapshot-standing")
+            follow_rollout(client, "snapshot-standing", is_undone=True)
+            assert levels(client, "snapshot-standing") == [None, None]
             client.rollouts.resume("tail-paused")
             follow_rollout(client, "tail-paused")
             client.rollouts.undo("tail-done")

@@ -30,12 +30,15 @@ from tests.release.stored_level_8 import (
     invalidated_of,
 )
 from tests.release.stored_services import TIMES
+from tests.release.upgrading import finalize
 from tests.release.working import sql
 
 pytestmark = pytest.mark.slow
 
 RELEASE = "0.7.0"
 ECO = {"mode": "eco"}
+OLD_FIELDS = {"covered", "knowsUnsets", "owedMs", "unproven", "isSuspect", "labels"}
+"""Today's marks do not have them. What they meant shows in the defaults."""
 
 
 @pytest.fixture(scope="module", params=[False, True], ids=["directories", "backup"])
@@ -66,7 +69,13 @@ def found(cluster: ProcessCluster) -> Found:
 
 
 @pytest.fixture(scope="module")
-def working(cluster: ProcessCluster, is_restored: bool, found: Found) -> Iterator[None]:
+def finalized(cluster: ProcessCluster, is_restored: bool, found: Found) -> None:
+    if not is_restored:
+        finalize(cluster)
+
+
+@pytest.fixture(scope="module")
+def working(cluster: ProcessCluster, is_restored: bool, finalized: None) -> Iterator[None]:
     """Today's worker. A restore has paused the rollouts."""
     with stored_level_8.following(cluster, *TIMES):
         for when in TIMES if is_restored else ():
@@ -93,6 +102,10 @@ def settings(client: holdfast.BlockingClient) -> Found:
 
 def test_everything_is_found_as_the_release_found_it(found: Found, is_restored: bool) -> None:
     stored = record_of(RELEASE)["restored level 8" if is_restored else "level 8"]
+    for document in (
+        it for part in ("members", "rows") for each in stored[part].values() for it in each.values()
+    ):
+        document["marks"] = [{name: it[name] for name in it.keys() - OLD_FIELDS} for it in document["marks"]]
 
     assert differences(stored, found) == {}
 
@@ -117,8 +130,9 @@ def test_the_schema_is_still_a_rule(client: holdfast.BlockingClient) -> None:
         client.devices.update("plain", {"level": 500})
 
 
+@pytest.mark.usefixtures("finalized")
 def test_a_reset_uncovers_the_default(client: holdfast.BlockingClient) -> None:
-    """It needs no worker, because the document has the default."""
+    """It needs no worker, because the shard has the rule."""
     for name, before in (("own", {"tz": "own"}), ("unset", {})):
         assert client.devices.get_desired(name) == ECO | {"level": DEFAULTS["level"]} | before
 
@@ -127,6 +141,7 @@ def test_a_reset_uncovers_the_default(client: holdfast.BlockingClient) -> None:
         assert client.devices.get_desired(name) == ECO | DEFAULTS
 
 
+@pytest.mark.usefixtures("finalized")
 def test_a_row_without_its_value_uncovers_the_default(client: holdfast.BlockingClient) -> None:
     version = stored_level_8.ROW_VERSION
     assert client.devices.update("row", {"mode": "old"}, labels=OSLO, row_version=version - 1).superseded
@@ -136,13 +151,12 @@ def test_a_row_without_its_value_uncovers_the_default(client: holdfast.BlockingC
     assert client.devices.get_desired("row") == ECO | DEFAULTS
 
 
-@pytest.mark.usefixtures("working")
+@pytest.mark.usefixtures("finalized")
 def test_a_group_serves_the_devices_that_join_and_leave(client: holdfast.BlockingClient) -> None:
     client.devices.update("newcomer", labels=OSLO)
     client.devices.update("plain", labels={"site": "rome"})
 
-    eventually(lambda: client.devices.get_desired("newcomer") == DEFAULTS, "the new member has the defaults")
-    eventually(lambda: client.devices.get_desired("plain") == ECO, "the former member has lost them")
+    assert [client.devices.get_desired(name) for name in ("newcomer", "plain")] == [DEFAULTS, ECO]
 
 
 @pytest.mark.usefixtures("working")

@@ -11,6 +11,7 @@ import pytest
 from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.release import released
+from tests.release.upgrading import finalize
 from tests.release.working import worker
 
 pytestmark = pytest.mark.slow
@@ -69,6 +70,7 @@ def test_settings_stay_and_rollouts_can_be_undone(tmp_path):
         cluster.nodes[1].stop()
         cluster.environment = today
         cluster.start()
+        finalize(cluster)
 
         with connect(cluster.endpoints) as client:
             devices = client.devices

@@ -21,6 +21,8 @@ from holdfast.patterns import BlockingCached, BlockingLock
 from holdfast_cli.app import root
 
 WITHIN_S: Final = 60
+WITH_GROUPS: Final = "finalized"
+"""The name of the run that also starts a standing rollout, which waits until an upgrade is finalized."""
 
 
 def destinations(database: Path, name: str) -> str:
@@ -75,12 +77,16 @@ class Run:
             assert devices.sync("lamp", reported={"level": 1}).patch == {"level": 2, "tz": "own"}
             assert [each.name for each in devices.list(where="reported/level=1")] == ["lamp"]
             assert devices.count(by="labels/site").groups == [("oslo", 1)]
-            rules = {"standing": True, "canary": "100%", "soak": 0}
-            client.rollouts.start("oslo", {"tz": "oslo"}, labels={"site": "oslo"}, **rules)
-            assert client.rollouts.wait("oslo").state == "standing"
-            self._command(f"device reset lamp tz -n {namespace}")
-            assert devices.get_desired("lamp") == {"level": 2, "tz": "oslo"}
+            if self._name == WITH_GROUPS:
+                self._give_default(client, namespace)
             assert [devices.delete("lamp"), devices.delete("lamp")] == [True, False]
+
+    def _give_default(self, client: holdfast.BlockingClient, namespace: str) -> None:
+        rules = {"standing": True, "canary": "100%", "soak": 0}
+        client.rollouts.start("oslo", {"tz": "oslo"}, labels={"site": "oslo"}, **rules)
+        assert client.rollouts.wait("oslo").state == "standing"
+        self._command(f"device reset lamp tz -n {namespace}")
+        assert client.devices.get_desired("lamp") == {"level": 2, "tz": "oslo"}
 
     def tables(self) -> None:
         self._sql("PRAGMA journal_mode = WAL")

@@ -1113,8 +1113,8 @@ type RolloutsSurveyResponse struct {
 	DueMs uint64 `protobuf:"varint,8,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
 	// For workers: how many of the examined devices hold a place in a stage.
 	Places uint64 `protobuf:"varint,9,opt,name=places,proto3" json:"places,omitempty"`
-	// For workers: the rollout's change of a group counts for all members.
-	Stands        bool `protobuf:"varint,10,opt,name=stands,proto3" json:"stands,omitempty"`
+	// For workers: the rollout's change of a group counts for all members. A node of 0.7.0 leaves it out.
+	Stands        *bool `protobuf:"varint,10,opt,name=stands,proto3,oneof" json:"stands,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1213,8 +1213,8 @@ func (x *RolloutsSurveyResponse) GetPlaces() uint64 {
 }
 
 func (x *RolloutsSurveyResponse) GetStands() bool {
-	if x != nil {
-		return x.Stands
+	if x != nil && x.Stands != nil {
+		return *x.Stands
 	}
 	return false
 }
@@ -1458,7 +1458,7 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\vonly_marked\x18\b \x01(\bR\n" +
 	"onlyMarked\x12\x18\n" +
 	"\adevices\x18\t \x03(\tR\adevicesB\v\n" +
-	"\t_rank_max\"\xff\x03\n" +
+	"\t_rank_max\"\x8f\x04\n" +
 	"\x16RolloutsSurveyResponse\x124\n" +
 	"\adevices\x18\x01 \x03(\v2\x1a.holdfast.v1.RolloutDeviceR\adevices\x12G\n" +
 	"\x06counts\x18\x02 \x03(\v2/.holdfast.v1.RolloutsSurveyResponse.CountsEntryR\x06counts\x12\x12\n" +
@@ -1468,15 +1468,16 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\bkept_bad\x18\x06 \x01(\x04R\akeptBad\x12M\n" +
 	"\bunmarked\x18\a \x03(\v21.holdfast.v1.RolloutsSurveyResponse.UnmarkedEntryR\bunmarked\x12\x15\n" +
 	"\x06due_ms\x18\b \x01(\x04R\x05dueMs\x12\x16\n" +
-	"\x06places\x18\t \x01(\x04R\x06places\x12\x16\n" +
+	"\x06places\x18\t \x01(\x04R\x06places\x12\x1b\n" +
 	"\x06stands\x18\n" +
-	" \x01(\bR\x06stands\x1a9\n" +
+	" \x01(\bH\x00R\x06stands\x88\x01\x01\x1a9\n" +
 	"\vCountsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\x1a;\n" +
 	"\rUnmarkedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"k\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\t\n" +
+	"\a_stands\"k\n" +
 	"\x13RolloutsStepRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
@@ -1582,6 +1583,7 @@ func file_holdfast_v1_rollouts_proto_init() {
 	}
 	file_holdfast_v1_rollouts_proto_msgTypes[9].OneofWrappers = []any{}
 	file_holdfast_v1_rollouts_proto_msgTypes[11].OneofWrappers = []any{}
+	file_holdfast_v1_rollouts_proto_msgTypes[12].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

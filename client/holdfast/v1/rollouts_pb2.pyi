@@ -661,7 +661,7 @@ class RolloutsSurveyResponse(_message.Message):
     places: _builtins.int
     """For workers: how many of the examined devices hold a place in a stage."""
     stands: _builtins.bool
-    """For workers: the rollout's change of a group counts for all members."""
+    """For workers: the rollout's change of a group counts for all members. A node of 0.7.0 leaves it out."""
     @_builtins.property
     def devices(self) -> _containers.RepeatedCompositeFieldContainer[Global___RolloutDevice]: ...
     @_builtins.property
@@ -684,13 +684,15 @@ class RolloutsSurveyResponse(_message.Message):
         unmarked: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         due_ms: _builtins.int = ...,
         places: _builtins.int = ...,
-        stands: _builtins.bool = ...,
+        stands: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_stands", b"_stands", "stands", b"stands"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "devices", b"devices", "due_ms", b"due_ms", "kept_bad", b"kept_bad", "next", b"next", "now_ms", b"now_ms", "places", b"places", "stands", b"stands", "step", b"step", "unmarked", b"unmarked"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_stands", b"_stands", "counts", b"counts", "devices", b"devices", "due_ms", b"due_ms", "kept_bad", b"kept_bad", "next", b"next", "now_ms", b"now_ms", "places", b"places", "stands", b"stands", "step", b"step", "unmarked", b"unmarked"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__stands: _TypeAlias = _typing.Literal["stands"]  # noqa: Y015
+    _WhichOneofArgType__stands: _TypeAlias = _typing.Literal["_stands", b"_stands"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__stands) -> _WhichOneofReturnType__stands | None: ...
 
 Global___RolloutsSurveyResponse: _TypeAlias = RolloutsSurveyResponse  # noqa: Y015
 

@@ -21,7 +21,7 @@ from typing import Any, Final
 import msgspec
 from google.protobuf import json_format
 from holdfast._shared.rollouts import BATCH_MAX, DELETED, GIVING, Action, Goal, Outcome, Vacancy
-from holdfast.errors import ConditionFailedError
+from holdfast.errors import BusyError, ConditionFailedError
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
 from holdfast.v1.rollouts_pb2 import (
@@ -40,6 +40,7 @@ from holdfast_worker.rollout.stages import Settings, State, Tally, decide
 from holdfast_worker.run import Run, StoppedError
 
 CALL_S: Final = 30.0
+UPGRADE_POLL_S: Final = 2.0
 BATCH_S: Final = 0.25
 """A step covers as many devices as the rate allows in this time."""
 COUNTED_PER_S: Final = 1000
@@ -101,6 +102,9 @@ class Rollout:
 
     async def work(self) -> None:
         state = self._state
+        while self._plan.standing and not self._plan.group and not await self._is_adopted():
+            self._run.report(doing="waiting for `holdfast cluster upgrade --finalize`")
+            await asyncio.sleep(UPGRADE_POLL_S)
         if self._is_running and state.ended:
             if state.ended == "done" or state.passed:
                 return
@@ -117,6 +121,18 @@ class Rollout:
             await self._end("aborted", _WITHDRAW)
         elif self._has_stood:
             await self._end("standing", _REWRITE)
+
+    async def _is_adopted(self) -> bool:
+        """Returns whether a standing rollout of 0.7.0 has become a group's change.
+
+        Until then its job must stay as it is, because that release needs it after a rollback.
+        """
+        job = self._run.job
+        request = RolloutsSurveyRequest(namespace=job.namespace, name=job.name, devices=["any"])
+        try:
+            return (await self._admin.rollouts_survey(request)).HasField("stands")
+        except BusyError:
+            return False
 
     async def _spread(self) -> None:
         """Runs the stages, until the last one has passed or too many devices have failed.
