@@ -154,7 +154,7 @@ def check_refusals(cluster):
             lambda: devices.update("plain", {"tz": "own"}),
             lambda: devices.update("plain", {"hz": None}),
             lambda: devices.reset("own", "tz"),
-            lambda: client.rollouts.start("new", {"tz": "new"}, prefix="new", standing=True, timeout_s=3),
+            lambda: client.rollouts.start("new", {"tz": "new"}, prefix="new", standing=True),
         )
         assert all("`holdfast cluster upgrade --finalize`" in each for each in threads.map(refusal, writes))
     eventually(lambda: "groups-frozen" in str(command(cluster, "cluster status", None)), "it is a finding")

@@ -77,6 +77,10 @@ UNSTORED: Final = "cached"
 """The `field` of a BUSY for a `cached` write whose key has a change not yet in the database."""
 EARLY: Final = "feature_level"
 """The `field` of a BUSY for a write that needs a higher feature level than its shard has."""
+UPGRADE: Final = "upgrade"
+"""The `field` of a BUSY for a call that needs groups before an upgrade is finalized."""
+UPGRADE_WAIT_S: Final = 5.0
+"""How long that is retried at most. It outlasts the finalizing, but an operator may take days to begin it."""
 NOT_YET: Final = "not yet: "
 """The prefix of the reason for a change that its consumer has only postponed.
 
@@ -397,6 +401,8 @@ class Attempts:
             self._best_error = before
         self.count += 1
         if is_unstored(failure):  # a retry would carry the same outdated value
+            return GiveUp()
+        if failure.field == UPGRADE and now - self.began >= UPGRADE_WAIT_S:
             return GiveUp()
         self._redirects = self._redirects + 1 if circumstances.get("has_hint") else 0
         self._in_first_round &= circumstances.get("has_untried", False)

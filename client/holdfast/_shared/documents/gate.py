@@ -15,12 +15,12 @@ from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.groups import GroupRule, Groups
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.selection import DAMAGE
+from holdfast._shared.retry import UPGRADE
 from holdfast.errors import HoldfastError, Reason, error
 
 T = TypeVar("T")
 
-FIELD: Final = "upgrade"
-"""The `field` of the refusal."""
+FIELD: Final = UPGRADE
 RETRY_AFTER_MS: Final = 500
 
 

@@ -295,3 +295,11 @@ def test_a_missing_majority_is_retried_for_two_seconds_from_the_first_refusal(st
     decisions = [attempts.failed(refusal, stall_s + later_s, 0.0) for later_s in (0, 1.9, 2.1)]
 
     assert [type(decision) for decision in decisions] == [RetryOtherNode, RetryOtherNode, GiveUp]
+
+
+def test_a_call_does_not_wait_long_for_an_upgrade_to_be_finalized():
+    attempts = Attempts(Policy(), began=0.0, deadline=600.0, is_write=True)
+    refusal = error(Reason.BUSY, "not finalized", field="upgrade", retry_after_ms=500)
+
+    assert attempts.failed(refusal, now=4.0, jitter=0.0) == RetrySameNode(500)
+    assert attempts.failed(refusal, now=5.0, jitter=0.0) == GiveUp()
