@@ -411,7 +411,8 @@ def test_a_device_says_where_each_value_comes_from(fleet, layered):
     found = fleet("device_sources", device="mixed", paths=[*expected])
 
     assert dict(zip(expected, found["sources"], strict=True)) == expected
-    assert (found["rollouts"], found["unset"], found["fallbacks"]) == ({"/gain": "boost"}, ["/hz"], ["/fan"])
+    assert found["rollouts"] == {"/gain": "boost", "/tz": ANY, "/net/mtu": ANY}
+    assert (found["unset"], found["fallbacks"]) == (["/hz"], ["/fan"])
     assert {path: rest for path, *rest in found["defaults"]} == {
         "/tz": ["CET", "oslo", ANY, True, ""],
         "/net/mtu": [1500, "all", ANY, True, ""],

@@ -91,7 +91,7 @@ async def read_sources(devices, device, paths, is_narrow=False):
         [path, it.value, it.group, it.rollout, it.applies, it.problem] for path, it in found.defaults.items()
     ]
     return {
-        "sources": [found.source(path) for path in paths],
+        "sources": [it and [it.kind, it.name or ""] for it in map(found.source, paths)],
         "defaults": defaults,
         "rollouts": dict(found.rollouts),
         "unset": found.unset,
@@ -109,7 +109,8 @@ async def perform_on_device(number, devices, op, given):
         case "device_sources":
             return await read_sources(devices, **given)
         case "device_list":
-            return {found.name: json.dumps(found.desired) async for found in devices.list(**given)}
+            listed = devices.list(prefix=given.pop("prefix").decode(), **given)
+            return {found.name: json.dumps(found.desired) async for found in listed}
         case "device_get_desired":
             found = await devices.get_desired(**given)
             return None if found is None else json.dumps(found)

@@ -42,7 +42,7 @@ const COLUMNS = [
   { title: "Stage", numeric: true, cell: (row) => format.count(row.stage) },
   { title: "Devices", numeric: true, cell: (row) => format.count(figuresOf(row).all) },
   { title: "Started", cell: (row) => html`<${Time} ms=${row.createdMs} />`, sort: (row) => Number(row.createdMs) },
-  { title: "Verdicts", wide: true, cell: progress },
+  { title: "Progress", wide: true, cell: progress },
 ];
 
 function Rollouts() {

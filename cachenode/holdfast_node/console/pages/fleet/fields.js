@@ -75,8 +75,7 @@ function Source({ namespace, row: { groupDefault, rollout, isFallback } }) {
 }
 
 /** Whether the device has decided against its group's default, so that a reset changes something. */
-const isCovered = ({ groupDefault, desired, isFallback, isUnset }) =>
-  groupDefault && !groupDefault.applies && (!groupDefault.problem || isUnset || (desired && !isFallback));
+const isCovered = ({ groupDefault }) => groupDefault && !groupDefault.applies && !groupDefault.problem;
 
 /** Says why a default does not apply, or why it applies although no rule gives it. */
 function DefaultRemark({ namespace, row }) {
@@ -86,7 +85,7 @@ function DefaultRemark({ namespace, row }) {
     ${isCovered(row) && html`<div class="muted small">in place of ${named}</div>`}
     ${
       problem &&
-      html`<div class="small toned tone-warn">${!applies && html`${named} is withheld: `}<${Message} value=${problem} /></div>`
+      html`<div class="small toned tone-warn">${!applies && html`${named}: `}<${Message} value=${problem} /></div>`
     }
   `;
 }

@@ -72,7 +72,7 @@ function Values({ group }) {
   const columns = [FIELD_COLUMN, { title: "Value", wide: true, cell: ([, json]) => html`<${Value} json=${json} />` }];
   const empty = html`<${Empty} title="No values yet">It gets them when a candidate has passed its last stage.<//>`;
   return html`<${Card} title="Values" description="A member has them unless it has its own, or a higher group's." flush>
-    <div class="values"><${Table} label="Values" columns=${columns} rows=${[...fieldsOf(group.values)]}
+    <div class="values"><${Table} label="Values" columns=${columns} rows=${[...fieldsOf(group.values)].sort()}
       rowKey=${([pointer]) => pointer} empty=${empty} /></div>
   <//>`;
 }
@@ -99,10 +99,13 @@ function Problems({ namespace, group: { name, selection } }) {
     return { items: documents.filter((found) => problemsOf(found).length > 0), next };
   };
   const scan = useScan(load, [namespace, selection], { patienceMs: UNASKED_SEARCH_MS });
-  const line = ({ path, problem }) => html`<p><${Path} pointer=${path} />: <${Message} value=${problem} /></p>`;
+  const line = ([problem, defaults]) => html`<p>
+    <${Text} mono max=${60} value=${defaults.map(({ path }) => path.slice(1)).join(", ")} />: <${Message} value=${problem} />
+  </p>`;
+  const why = (found) => [...Map.groupBy(problemsOf(found), (each) => each.problem)].map(line);
   const columns = [
     { title: "Device", cell: (row) => html`<${DeviceLink} namespace=${namespace} device=${row.device} />` },
-    { title: "Why", wide: true, cell: (row) => problemsOf(row).slice(0, 3).map(line) },
+    { title: "Why", wide: true, cell: why },
   ];
   const search = html`<a href=${membersHref(namespace, selection, "yes")}>Search among them</a>`;
   return html`<${Card} title="Members with default problems" actions=${scan.items.length > 0 && search} flush>
