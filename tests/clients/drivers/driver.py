@@ -88,7 +88,8 @@ async def read_sources(devices, device, paths, is_narrow=False):
     if found is None:
         return None
     defaults = [
-        [path, it.value, it.group, it.rollout, it.applies, it.problem] for path, it in found.defaults.items()
+        [path, it.value, it.group, it.rollout, it.applies, it.problem or ""]
+        for path, it in found.defaults.items()
     ]
     return {
         "sources": [it and [it.kind, it.name or ""] for it in map(found.source, paths)],
