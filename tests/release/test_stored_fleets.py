@@ -110,6 +110,19 @@ def test_everything_is_found_as_the_release_found_it(found: Found, is_restored: 
     assert differences(stored, found) == {}
 
 
+def test_an_export_says_what_the_old_documents_inherit(cluster: ProcessCluster, is_restored: bool, when: str) -> None:
+    """The directories are not finalized, so they have no groups yet."""
+    exported = command(cluster, f"device export -n {groups_of(when)}")
+    inheritance = {each["device"]: each.get("inheritance") for each in exported}
+    level = {"/level": DEFAULTS["level"]}
+
+    assert inheritance["plain"] == {"groups": {GROUP: level | {"/tz": DEFAULTS["tz"]}}}
+    assert inheritance["own"] == {"groups": {GROUP: level}}
+    assert inheritance["unset"] == {"groups": {GROUP: level}, "unset": ["/tz"]}
+    groups = exported[-1].get("namespace_groups", [])
+    assert [(each["name"], each["values"]) for each in groups] == [(GROUP, DEFAULTS)] * is_restored
+
+
 def test_the_index_answers(cluster: ProcessCluster, when: str) -> None:
     """A response says if it had to read documents without an index, as for a path that is not indexed."""
 

@@ -72,14 +72,16 @@ class ExportedGroups:
 
     def warn(self, devices: int) -> None:
         """Prints a warning if an export of so many devices lacks groups that belong to it."""
-        if self._problem and self._are_needed:
-            problem = self._problem
+        remedy = f"To save them, run `holdfast group list -o json -n {self._namespace}`"
+        if self._are_needed and self._problem:
+            why = f"{self._problem}. {remedy}"
+        elif self._are_needed and not self._groups:
+            why = "the namespace does not know them, as before an upgrade is finalized"
         elif self.exported() and not devices:
-            problem = "it has no device"
+            why = f"it has no device. {remedy}"
         else:
             return
-        command = f"holdfast group list -o json -n {self._namespace}"
-        note(f"warning: the export lacks the groups: {problem}. To save them, run `{command}`")
+        note(f"warning: the export lacks the groups: {why}")
 
 
 def _rule_of(group: Group) -> GroupRule:

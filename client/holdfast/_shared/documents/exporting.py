@@ -12,8 +12,9 @@ from typing import Any, Final
 
 import msgspec
 
-from holdfast._shared.documents import patches
+from holdfast._shared.documents import marks, old_marks, patches
 from holdfast._shared.documents.document import SECTIONS, Document
+from holdfast._shared.documents.groups import Groups
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.inheritance import FALLBACK, Inheritance
 from holdfast._shared.documents.patches import Json
@@ -49,13 +50,16 @@ def _pointers(values: Json, above: str = "") -> list[str]:
 
 
 def _inheritance_of(record: DeviceRecord) -> Json:
-    if not record.HasField("inheritance"):
+    if not (record.HasField("inheritance") or record.marks):
         return {}
     desired, notes = patches.loads(record.desired.json or "{}"), Inheritance.of(record)
     groups: dict[str, Json] = {}
     for path, group in notes.inherited.items():
         groups.setdefault(group, {})[patches.pointer(path)] = patches.at(desired, path)
     fallbacks = groups.pop(FALLBACK, {})
+    for path, value in marks.restored_fallbacks(record).items():
+        if path not in notes.inherited and patches.is_identical(patches.at(desired, path), value):
+            fallbacks[patches.pointer(path)] = value
     parts = {"groups": groups, "fallbacks": fallbacks, "unset": [*map(patches.pointer, notes.unset)]}
     return {name: part for name, part in parts.items() if part}
 
@@ -109,19 +113,22 @@ def _line(device: str, version: int, source: Any, times: Mapping[str, Json], inh
     return msgspec.json.format(msgspec.json.encode(line), indent=0).decode()
 
 
-def line_of_stored(device: str, value: bytes, revision: int, now_ms: int, home: Home) -> str:
+def line_of_stored(device: str, value: bytes, revision: int, now_ms: int, home: Home, groups: Groups) -> str:
     """Exports the value of a key. Raises WRONG_TYPE if it is not a document, or is damaged."""
     document = StoredDocument(device, value, revision, home)
-    if not document.is_sealed:
-        document = Document(device, value, revision, now_ms, home)
-    record, times = document.record, {}
+    noted = document.record
     try:
+        if not document.is_sealed or old_marks.has_any(noted):
+            document = Document(device, value, revision, now_ms, home)
+            document.groups = groups
+            noted = old_marks.readable(document).record
+        record, times = document.record, {}
         for name in SECTIONS:
             section = getattr(record, name)
             stamped = [record.created_ms + each for each in section.times_ms[:]]
             pointers, stamps = _pointers(patches.loads(section.json or "{}")), section.stamps[:]
             times[name] = dict(zip(pointers, map(stamped.__getitem__, stamps[: len(pointers)]), strict=True))
-        inheritance = _inheritance_of(record)
+        inheritance = _inheritance_of(noted)
     except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
         raise document.foreign() from None
     return _line(device, document.version, record, times, inheritance)
