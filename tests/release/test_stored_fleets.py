@@ -110,7 +110,9 @@ def test_everything_is_found_as_the_release_found_it(found: Found, is_restored: 
     assert differences(stored, found) == {}
 
 
-def test_an_export_says_what_the_old_documents_inherit(cluster: ProcessCluster, is_restored: bool, when: str) -> None:
+def test_an_export_says_what_the_old_documents_inherit(
+    cluster: ProcessCluster, is_restored: bool, when: str
+) -> None:
     """The directories are not finalized, so they have no groups yet."""
     exported = command(cluster, f"device export -n {groups_of(when)}")
     inheritance = {each["device"]: each.get("inheritance") for each in exported}

@@ -18,7 +18,7 @@ from holdfast._shared.documents.groups import GroupRule, Groups, labels_text
 from holdfast._shared.documents.patches import Json
 from holdfast._shared.retry import is_transient
 from holdfast.client import Client
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, MethodNotSupportedError
 from holdfast.groups import Group
 
 from holdfast_cli.commands import note
@@ -123,7 +123,9 @@ class ImportedGroups:
         except HoldfastError as error:
             if self._is_wanted or is_transient(error.reason):
                 raise
-            if given:
+            if isinstance(error, MethodNotSupportedError):
+                self.warnings.append("this cluster has no groups yet, so inherited values become own ones")
+            elif given:
                 self._warn(f"are not created: {str(error).rstrip('.')}", [each.name for each in given])
 
     def _lacking(self, given: Iterable[Group], present: Sequence[Group]) -> list[Group]:

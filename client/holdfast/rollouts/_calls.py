@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, Final
 
 from holdfast._session import unary
@@ -9,7 +10,9 @@ from holdfast._session.session import Session
 from holdfast._shared import system
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.protocol.rpcs import rpc_of
+from holdfast.errors import MethodNotSupportedError
 from holdfast.v1 import rollouts_pb2 as pb
+from holdfast.v1.groups_pb2 import GroupsApplyRequest
 
 START_S: Final = 600.0
 """The default timeout of a call that starts rollouts, which is the longest that any call may take."""
@@ -39,6 +42,9 @@ async def start(client: Any, request: Any, timeout_s: float | None) -> Any:
     """Sends a request that starts rollouts. It examines their devices, which may take minutes."""
     if timeout_s is None:  # without a cluster, the request itself would try for minutes
         await call(client, pb.RolloutsListRequest(limit=1), None)
+        if not isinstance(request, pb.RolloutsStartRequest) or request.plan.standing:
+            with suppress(MethodNotSupportedError):  # the same holds until an upgrade is finalized
+                await call(client, GroupsApplyRequest(dry_run=True), None)
         timeout_s = START_S
     request.request_id = system.random_bytes(8).hex()
     return await call(client, request, timeout_s, is_start=True)

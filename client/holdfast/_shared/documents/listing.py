@@ -33,7 +33,9 @@ async def _search_of(store: Store, query: DeviceSearch) -> Search:
 
 def _add_line(store: Store, item: cache.KeyValue, response: pb.DevicesFindResponse) -> int:
     """Adds a document as a line of an export, and returns its size."""
-    line = line_of_stored(item.key.decode(), item.value, item.revision, store.now_ms, store.home, store.groups)
+    line = line_of_stored(
+        item.key.decode(), item.value, item.revision, store.now_ms, store.home, store.groups
+    )
     response.exported.append(line)
     return len(line.encode())
 
