@@ -43,11 +43,14 @@ NARROWED = {
     r"TxnText": {"then": SOME},
     r"CompareText": {"revision": None, "exists": {}},
     r"TxnOperationText": {"valueText": {}, **dict.fromkeys(("get", "delete", "increment", "touch"))},
-    r"(Devices|Rollouts).*Request": {"namespace": ["fleet"], "name": ["dim", "other"]},
+    r"(Devices|Groups|Rollouts).*Request": {"namespace": ["fleet"], "name": ["dim", "other"]},
     r"DevicesUpdateRequest": {"desired": PATCHES, "reported": None, "labels": None},
     r"DevicesSyncRequest": {"reported": PATCHES},
     r"DevicesSetSchemaRequest": {"schema": ["", '{"type": "object"}']},
     r"RolloutsStartRequest": {"plan": [{"desired": patch, "selection": {}} for patch in PATCHES]},
+    r"GroupsApplyRequest": {
+        "groups": [[{"name": "dim", "allDevices": True, "values": it}] for it in PATCHES]
+    },
     r"RolloutsChangeRequest": {"action": {}, "ifCreatedMs": None},
     r"ChangesTakeRequest": {"consumer": ["copy"], "receipt": None, "refusals": None},
     r"SetNamespaceRequest": {"name": ["default", "fleet"], "dropConsumer": None},

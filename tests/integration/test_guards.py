@@ -405,7 +405,8 @@ def test_jobs_that_have_ended_are_deleted_with_their_namespace(node):
     """Their settings may be secrets, and the next owner could read them. A dry run deletes nothing."""
     a_rollout(node)
     with worker(node.cluster):
-        assert node.run("rollout abort wifi -n shop")["state"] == "aborted"
+        assert node.run("rollout abort wifi -n shop")["stands"]
+        eventually(lambda: node.run("job show shop/wifi")["phase"] == "done", "the job ends")
 
     assert (
         "1 job"

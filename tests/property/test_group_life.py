@@ -9,6 +9,7 @@ from contextlib import contextmanager
 import pytest
 from holdfast import HoldfastError, InvalidError
 from holdfast._shared.documents.groups import CHANGES_MAX
+from holdfast._shared.documents.patches import FIELDS_MAX
 from holdfast._shared.job_keys import PARTS, STATES
 from holdfast.errors import Reason
 from holdfast.v1 import cache_pb2
@@ -228,6 +229,16 @@ async def test_a_refused_start_stores_nothing(world, desired, plan, field):
 
     assert (await refusal(world.start("it", desired, **plan))).field == field
     assert (world.group_store.groups, world.jobs.store.revision) == before
+
+
+@pytest.mark.parametrize("stages", [{}, AT_ONCE], ids=["staged", "at once"])
+@in_world
+async def test_a_member_whose_defaults_are_already_withheld_stops_no_change(world, stages):
+    await world.start("oslo", {"tz": "CET"}, **OSLO)
+    await oslo(world)
+    await world.update("full", desired={f"f{it}": it for it in range(FIELDS_MAX)}, labels={"site": "oslo"})
+
+    assert (await world.start("next", {"tz": "UTC"}, **OSLO, **stages)).total == 4
 
 
 @in_world

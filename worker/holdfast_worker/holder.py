@@ -48,6 +48,8 @@ SILENT_S: Final = 5.0
 PAUSE_FIRST_S, PAUSE_LAST_S = 0.25, 5.0
 HAND_OVER_S: Final = 30.0
 """A job that has failed for this long is left to another worker, which may reach its destination."""
+START_S: Final = 5.0
+"""A job that is still starting after this time no longer keeps others from starting."""
 PROBLEM_CHARS_MAX: Final = 1000
 STATE_BYTES_MAX: Final = 512 << 10
 
@@ -86,6 +88,7 @@ class Holder:
         self._earlier_items = 0
         self._progress, self._reported_at = Progress(), 0.0
         self._since_ms = now_ms()
+        self._end_start: Callable[[], None] | None = None
         self._published: Status | None = None
         self._leaving, self._has_new_phase = asyncio.Event(), asyncio.Event()
 
@@ -114,19 +117,32 @@ class Holder:
             log.info("job.leaving job=%s why=%r", self.job.path, why)
         self._leaving.set()
 
-    async def hold(self, after_s: float) -> None:
-        """Waits `after_s` seconds, then claims the job and runs it.
+    async def hold(self, after_s: float, starting: asyncio.Semaphore) -> None:
+        """Waits `after_s` seconds, then claims the job and runs it. It holds `starting` while the job starts.
 
         Returns when the job or its lease ends, when `leave` is called, or at once if another worker claims
         the job first. If one of its own tasks crashes, it ends the job and raises, so the job starts anew.
         """
         await self._sleep(after_s)
-        if self._leaving.is_set() or not await self._claim():
-            return
+        await starting.acquire()
+        self._end_start = starting.release
+        try:
+            if not self._leaving.is_set() and await self._claim():
+                await self._hold_claimed()
+        finally:
+            self._finish_starting()
+
+    def _finish_starting(self) -> None:
+        end_start, self._end_start = self._end_start, None
+        if end_start is not None:
+            end_start()
+
+    async def _hold_claimed(self) -> None:
         self.claimed_at = time.monotonic()
         self._enter("starting")
         working, publishing = asyncio.create_task(self._work()), asyncio.create_task(self._keep_publishing())
         leaving = asyncio.create_task(self._leaving.wait())
+        slow_start = asyncio.get_running_loop().call_later(START_S, self._finish_starting)
         try:
             tasks = [working, publishing, leaving, self._lease._keeper]
             ended, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -137,6 +153,7 @@ class Holder:
                 self.has_lost_lease = True
                 self.leave("its lease has ended: this worker or the cluster was too slow")
         finally:
+            slow_start.cancel()
             self._leaving.set()
             working.cancel()
             await asyncio.wait([working])
@@ -261,6 +278,8 @@ class Holder:
         is_expected = failure is None or isinstance(failure, RetryError | StoppedError | HoldfastError)
         problem = str(failure or "") if is_expected else f"{type(failure).__name__}: {failure}"
         problem = self._hide(problem).encode(errors="replace").decode()[:PROBLEM_CHARS_MAX]
+        if phase != "starting":
+            self._finish_starting()
         if phase != self.phase:
             self._since_ms = now_ms()
             self._has_new_phase.set()

@@ -16,12 +16,13 @@ from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.groups import NO_GROUPS, GroupRule, Groups
 from holdfast._shared.documents.home import Home
+from holdfast._shared.documents.inheritance import Inheritance
 from holdfast._shared.documents.inputs import Lacking
 from holdfast._shared.documents.search import KEY_WORK, WORK_MAX, PageResult
 from holdfast._shared.documents.selection import DAMAGE
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.rollouts import Outcome, Vacancy, verdict_of
-from holdfast.errors import HoldfastError, RefusedError
+from holdfast.errors import HoldfastError, InvalidError, RefusedError
 from holdfast.v1.device_record_pb2 import DeviceSearch
 from holdfast.v1.rollouts_pb2 import RolloutDevice
 
@@ -85,7 +86,7 @@ class Survey:
         fleet, search = self.fleet, self._search
         try:
             if search.is_forecast:
-                return fleet.prospect(document)
+                return self._prospect(document)
             if search.HasField("rank_max"):
                 return fleet.candidate(document, search.rank_max)
             if Vacancy.VACANT in self._wanted and fleet.is_vacant(document):
@@ -95,6 +96,16 @@ class Survey:
             raise
         except (LookupError, *DAMAGE):
             return None
+
+    def _prospect(self, document: Document) -> Judgment:
+        """A member whose defaults are already withheld must not stop every change of its group."""
+        try:
+            return self.fleet.prospect(document)
+        except InvalidError as refusal:
+            problem = Inheritance.of(document.record).problems.get(self._search.plan.group, "")
+            if refusal.field == "overlap" or not problem.startswith("withheld"):
+                raise
+        return Judgment(Outcome.WAITING)
 
     def count(self, document: Document, judgment: Judgment | None) -> None:
         tally, mark = self.tally, self.fleet.mark_in(document)

@@ -29,7 +29,7 @@ def hold(monkeypatch):
     monkeypatch.setitem(kinds.KINDS, "probe", kinds.Kind(module.__name__))
     monkeypatch.setattr(holder, "PAUSE_LAST_S", 0.001)
 
-    async def run(work, beside):
+    async def run(work, beside, starting):
         async with FakeClient(namespace="holdfast.jobs") as client:
             jobs, module.work = Jobs(client), work
             await client.put("v1/jobs/default/a", msgspec.json.encode(JOB))
@@ -37,10 +37,27 @@ def hold(monkeypatch):
             held = holder.Holder(
                 jobs, await jobs.get("default", "a"), None, worker="w", connect=connect, hide=str, shared={}
             )
-            await asyncio.gather(held.hold(0), beside(held, jobs) if beside else asyncio.sleep(0))
+            holding = held.hold(0, starting or asyncio.Semaphore())
+            await asyncio.gather(holding, beside(held, jobs) if beside else asyncio.sleep(0))
             return await jobs.get("default", "a"), await jobs.state(JOB)
 
-    return lambda work, beside=None: asyncio.run(run(work, beside))
+    return lambda work, beside=None, starting=None: asyncio.run(run(work, beside, starting))
+
+
+@pytest.mark.parametrize("reports", [True, False], ids=["by its first report", "by being slow"])
+def test_a_job_keeps_others_from_starting_only_while_it_starts(hold, monkeypatch, reports):
+    monkeypatch.setattr(holder, "START_S", 1000 if reports else 0.2)
+    starting, was_locked = asyncio.Semaphore(), []
+
+    async def work(run):
+        was_locked.append(starting.locked() or not reports)
+        if reports:
+            run.report(doing="working")
+        await asyncio.wait_for(starting.acquire(), 30)
+
+    entry, _ = hold(work, starting=starting)
+
+    assert (was_locked, entry.phase, starting.locked()) == ([True], "done", True)
 
 
 def test_any_failure_is_followed_by_a_call_with_the_saved_state(hold):
