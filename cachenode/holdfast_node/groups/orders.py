@@ -82,7 +82,9 @@ class _GroupOrder:
 
     def _deletion(self, rule: GroupRule, stages: RolloutPlan, names: _Names) -> Record:
         plan = RolloutPlan(group=rule.name, selection=messages.selection_of(rule), canary_percent=100)
-        plan.desired = patches.dumps(dict.fromkeys(rule.present_values))
+        # Or the undo of an earlier removal would bring the group back, with that one default.
+        texts = rule.values, *(change.patch for change in rule.changes)
+        plan.desired = patches.dumps({name: None for text in texts for name in patches.loads(text)})
         if stages.HasField("rate"):
             plan.rate = stages.rate
         record = self._record(plan, names)

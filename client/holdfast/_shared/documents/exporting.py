@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from holdfast._shared.documents import marks, old_marks, patches
+from holdfast._shared.documents import marks, old_marks, patches, rows
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.groups import Groups
 from holdfast._shared.documents.home import Home
@@ -103,6 +103,8 @@ def _line(device: str, version: int, source: Any, times: Mapping[str, Json], inh
         line["row_version"] = source.row_version
     if source.HasField("row_deleted"):
         line["row_deleted"] = source.row_deleted
+    elif source.HasField("row_version") and source.desired.json == "{}" and not rows.is_deleted(source):
+        line["row_deleted"] = False  # a reset has emptied it, and an import must not take that for a deletion
     if source.is_partial or not source.desired.json:
         line["partial"] = True
     for name in SECTIONS:

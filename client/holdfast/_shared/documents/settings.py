@@ -148,10 +148,14 @@ class Settings:
     # ---- what a write says about own values ----
 
     def unset(self, paths: Collection[Path], but: Collection[Path] = ()) -> None:
-        """Keeps away the defaults that the device's groups have now at, above or below these paths."""
+        """Keeps away the defaults that the device's groups have now at, above or below these paths.
+
+        For a default above a path it notes only the path, so that the fields beside it keep theirs.
+        """
         if paths:
-            meant = PathSet(paths)
-            self._unset([at for at in self._default_paths(self.rules()) if meant.overlaps(at)], but)
+            defaults = [at for at in self._default_paths(self.rules()) if at not in but]
+            within = filter(PathSet(paths).covers, defaults)
+            self._unset([*within, *filter(PathSet(defaults).covers, paths)], but)
 
     def unset_all(self, but: Collection[Path] = ()) -> None:
         """Keeps away all defaults of the groups that the device was in before this write."""
