@@ -14,6 +14,7 @@ from tests.planted.disk_bugs import DISK_BUGS
 from tests.planted.eviction_bugs import EVICTION_BUGS
 from tests.planted.found_bugs import FOUND_BUGS
 from tests.planted.get_bugs import GET_BUGS
+from tests.planted.group_bugs import GROUP_BUGS
 from tests.planted.idempotency_bugs import IDEMPOTENCY_BUGS
 from tests.planted.job_bugs import FOLLOW_BUGS, MIRROR_BUGS, MQTT_BUGS, WRITE_BEHIND_BUGS
 from tests.planted.lease_bugs import LEASE_BUGS
@@ -47,6 +48,7 @@ EVERY_BUG = BUGS | {
         *WRITE_BEHIND_BUGS,
         *DEVICE_BUGS,
         *ROLLOUT_BUGS,
+        *GROUP_BUGS,
         *MQTT_BUGS,
         *FOLLOW_BUGS,
         *RACE_BUGS,

@@ -17,6 +17,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.planted.bugs import EVERY_BUG
+from tests.planted.group_bugs import GROUP_BUGS
 from tests.planted.put_bugs import PUT_BUGS
 from tests.planted.search import ROOT, recorded
 
@@ -86,7 +87,10 @@ FINDERS = {
     ),
     **_finders(
         "property/test_settings_rule.py::test_firmware_runs_what_the_model_predicts",
-        dict.fromkeys(("row-deletes-defaults", "deleted-row-is-selected"), "the devices run"),
+        dict.fromkeys(
+            ("row-deletes-defaults", "deleted-row-is-selected", *(bug.name for bug in GROUP_BUGS)),
+            "the devices run",
+        ),
     ),
     **_finders(
         "property/test_rollout_evidence.py::test_a_heartbeat_is_no_answer_for_an_overwritten_field",

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections import Counter
 from unittest import mock
 
 import pytest
 from holdfast._shared.device_rules import DeviceRules
-from holdfast._shared.documents import methods
-from holdfast._shared.documents.document import Document
+from holdfast._shared.documents import listing, methods
 from holdfast._shared.documents.marks import MARKS_MAX
-from holdfast.v1 import cache_pb2, devices_pb2
+from holdfast.v1 import devices_pb2
 from holdfast_node.rollouts import selecting
 from holdfast_node.v1.rollout_search_pb2 import RolloutSearch
 
@@ -33,17 +31,19 @@ def world():
 def test_firmware_runs_what_the_model_predicts(seeds):
     steps = sum(map(settings_runs.run, seeds), Counter())
 
-    assert min(steps[kind] for kind in ("new_row", "reset", "move", "group")) > 0
+    assert min(steps[kind] for kind in ("row", "reset", "move", "group", "fetch", "undo")) > 0
 
 
 async def group(world, name="oslo", plan=OSLO, **defaults):
+    """No worker runs. Members get the defaults with their next write."""
     await world.start(name, defaults, **plan)
-    await world.work(name, 2)
+    for device in list(world.history):
+        await world.sync(device)
 
 
 @in_world
 async def test_the_write_that_removes_an_own_value_gives_the_default(world):
-    """No worker runs meanwhile, and the device had its own value before the group had a default."""
+    """The device had its own value before the group had a default."""
     await row(world, "d", 1, {"tz": "own", "dim": 1}, IN_OSLO)
     await group(world, tz="oslo")
 
@@ -58,7 +58,7 @@ async def test_the_write_that_removes_an_own_value_gives_the_default(world):
 
 @in_world
 async def test_a_row_that_moves_a_device_and_drops_its_value_gives_it_no_default_of_the_old_group(world):
-    """No worker runs meanwhile. Firmware that merges deltas would keep such a value."""
+    """Firmware that merges deltas would keep such a value."""
     await row(world, "d", 1, {"tz": "own"}, IN_OSLO)
     await group(world, tz="oslo")
 
@@ -66,59 +66,6 @@ async def test_a_row_that_moves_a_device_and_drops_its_value_gives_it_no_default
     await world.update("d", labels=IN_OSLO)
 
     assert world.history["d"] == [{"tz": "own"}, {"dim": 1}, {"dim": 1, "tz": "oslo"}]
-
-
-@pytest.mark.parametrize("order", [("oslo", "rome"), ("rome", "oslo")])
-@pytest.mark.parametrize("required", [[], ["tz"]])
-@in_world
-async def test_a_move_between_groups_is_one_write(world, order, required):
-    """Whichever worker sees it first, and also if the schema would refuse the state between the two."""
-    await world.update("d", labels=IN_OSLO)
-    await group(world, tz="oslo", hz=50, cold=True)
-    await group(world, "rome", ROME, tz="rome", hz=50)
-    await set_schema(world, {"required": required})
-    point = (await methods.write(world.keys, devices_pb2.DevicesSyncRequest(device="d"))).point
-
-    await world.update("d", labels={"site": "rome"})
-    for name in (*order, *order):
-        await world.work(name, 2)
-
-    missed = await methods.write(world.keys, devices_pb2.DevicesSyncRequest(device="d", since=point))
-    assert json.loads(missed.patch) == {"tz": "rome", "cold": None}
-    assert world.history["d"][1:] == [{"tz": "oslo", "hz": 50, "cold": True}, {"tz": "rome", "hz": 50}]
-
-
-@in_world
-async def test_a_device_that_changes_two_groups_at_once_loses_no_setting_in_between(world):
-    plans = {
-        f"{label}-{value}": (label, OSLO | {"selection": {"labels": {label: value}}})
-        for label in ("site", "kind")
-        for value in "ab"
-    }
-    await world.update("d", labels={"site": "a", "kind": "a"})
-    for name, (field, plan) in plans.items():
-        await group(world, name, plan, **{field: name})
-    moved = len(world.history["d"])
-
-    await world.update("d", labels={"site": "b", "kind": "b"})
-    for name in plans:
-        await world.work(name, 2)
-
-    assert {len(settings) for settings in world.history["d"][moved:]} == {2}
-    assert world.desired()["d"] == {"site": "site-b", "kind": "kind-b"}
-
-
-@in_world
-async def test_a_device_does_not_wait_for_a_group_that_would_refuse_it(world):
-    await world.update("d", labels=IN_OSLO)
-    await group(world, tz="oslo")
-    await group(world, "rome", ROME, tz="rome")
-    await set_schema(world, {"properties": {"tz": {"const": "oslo"}}})
-
-    await world.update("d", labels={"site": "rome"})
-    await world.work("oslo", 2)
-
-    assert world.desired() == {"d": {}}
 
 
 @in_world
@@ -133,47 +80,6 @@ async def test_a_deleted_row_gets_no_default_or_rollout_but_a_live_one_does(worl
     await world.work("dim", 2)
 
     assert world.desired() == {"deleted": {}} | {it: {"tz": "oslo", "dim": 1} for it in ("live", "labelled")}
-
-
-@in_world
-async def test_a_row_that_is_inserted_again_has_no_default_of_an_ended_group(world):
-    await row(world, "d", 1, {"dim": 1}, IN_OSLO)
-    await group(world, tz="oslo")
-    await world.sync("d")
-    await ended(world, "oslo", "abort")
-
-    await row(world, "d", 2, {})
-    await row(world, "d", 3, {"dim": 3})
-
-    assert world.desired() == {"d": {"dim": 3}}
-
-
-@in_world
-async def test_a_device_that_the_schema_keeps_in_its_group_is_listed_with_the_reason(world):
-    await world.update("d", labels=IN_OSLO)
-    await group(world, tz="oslo")
-    await set_schema(world, {"required": ["tz"]})
-
-    await world.update("d", labels={"site": "none"})
-    await world.work("oslo", 2)
-
-    assert "is a required property" in (await world.outcomes("oslo", "left"))["d"]
-
-
-@in_world
-async def test_an_abort_keeps_a_covered_default_from_the_device(world):
-    """The rollout may have aborted because that value is bad."""
-    await world.update("d", desired={"tz": "own"}, labels=IN_OSLO)
-    await world.update("uncovered", desired={"tz": "own"}, labels=IN_OSLO)
-    await group(world, tz="bad", hz=50)
-    for name in ("d", "uncovered"):
-        await world.sync(name, await world.sync(name))
-    await reset(world, "uncovered", "tz")
-
-    await ended(world, "oslo", "abort")
-    await reset(world, "d", "tz")
-
-    assert world.desired() == {"d": {"hz": 50}, "uncovered": {"hz": 50}}
 
 
 @in_world
@@ -192,20 +98,6 @@ async def test_a_default_in_its_canary_stage_does_not_lie_in_wait(world):
 
 
 @in_world
-async def test_of_two_groups_the_older_gives_the_default_after_a_reset(world):
-    lamps = OSLO | {"selection": {"labels": {"is": "lamp"}}}
-    await group(world, tz="oslo")
-    await group(world, "lamps", lamps, tz="utc", dim=1)
-    await world.update("d", desired={"tz": "own"}, labels=IN_OSLO | {"is": "lamp"})
-    for name in ("oslo", "lamps"):
-        await world.work(name, 2)
-
-    await reset(world, "d", "tz")
-
-    assert world.desired() == {"d": {"tz": "oslo", "dim": 1}}
-
-
-@in_world
 async def test_a_device_that_acknowledges_its_own_value_by_clearing_it_gets_no_default(world):
     await world.update("d", desired={"tz": "own"}, labels=IN_OSLO)
     await group(world, tz="oslo")
@@ -213,7 +105,6 @@ async def test_a_device_that_acknowledges_its_own_value_by_clearing_it_gets_no_d
     acknowledgement = {"desired": '{"tz":null}', "reported": '{"tz":"own"}', "from_device": True}
     await methods.write(world.keys, devices_pb2.DevicesUpdateRequest(device="d", **acknowledgement))
     await reset(world, "d", "other")
-    await world.work("oslo", 2)
 
     assert not world.ever(tz="oslo")
 
@@ -230,38 +121,6 @@ async def test_a_row_decides_after_an_undo_unless_mqtt_needs_a_value(world, has_
     await ended(world, "oslo", "undo")
 
     assert world.desired() == {"d": after}
-
-
-async def store_old_mark(world, device, fields):
-    """Makes a device's mark one without `covered`, `knows_unsets` and `labels`, as 0.6.0 stored it."""
-    value, revision = await world.keys.read(device.encode())
-    document = Document(device, value, revision, world.keys.now_ms, world.keys.home)
-    (mark,) = document.record.marks
-    for name in ("covered", "knows_unsets", "labels", "unproven"):
-        mark.ClearField(name)
-    mark.fields = fields
-    swap = {"revision": revision, "value": document.encoded(), "ends_with_revision": True}
-    await world.keys.ask(cache_pb2.Operation(key=device.encode(), compare_and_set=swap))
-
-
-@in_world
-async def test_documents_with_the_marks_of_0_6_0_keep_their_settings_and_learn_their_defaults(world):
-    for name in ("own", "unset", "unset before"):
-        await world.update(name, desired={"tz": "own"} if name != "unset" else {}, labels=IN_OSLO)
-    await group(world, tz="oslo", hz=50)
-    for name in ("unset", "unset before"):
-        await world.update(name, desired={"tz": None})
-    await store_old_mark(world, "own", '[[["hz"],1,null,0]]')
-    await store_old_mark(world, "unset", '[[["tz"],1,null,1],[["hz"],1,null,0]]')
-    await store_old_mark(world, "unset before", '[[["hz"],1,null,0]]')
-    before = world.desired()
-
-    await world.work("oslo", 2)
-    assert world.desired() == before
-
-    for name in before:
-        await reset(world, name, "tz")
-    assert world.desired() == {name: {"tz": "oslo", "hz": 50} for name in before}
 
 
 @in_world
@@ -294,37 +153,7 @@ async def test_an_import_of_a_row_keeps_the_defaults_and_a_newer_row(world):
 
 
 @in_world
-async def test_a_default_that_is_uncovered_gets_a_deadline_only_when_it_is_fetched(world):
-    """The device has long been good, and is offline when its row changes."""
-    await row(world, "d", 1, {"tz": "own"}, IN_OSLO)
-    await group(world, tz="oslo", hz=50)
-    await world.sync("d", await world.sync("d"))
-    await asyncio.sleep(100)
-
-    await row(world, "d", 2, {}, live=True)
-    assert dict((await world.work("oslo", 100)).counts) == {"pending": 1}
-
-    await world.sync("d")
-    assert (await world.work("oslo", 100)).state == "aborted"
-
-
-@pytest.mark.parametrize("order", [("oslo", "rome"), ("rome", "oslo")])
-@in_world
-async def test_a_device_moves_although_the_schema_forbids_the_defaults_of_both_groups_together(world, order):
-    await world.update("d", labels=IN_OSLO)
-    await group(world, wifi=1)
-    await group(world, "rome", ROME, lte=1)
-    await set_schema(world, {"oneOf": [{"required": ["wifi"]}, {"required": ["lte"]}]})
-
-    await world.update("d", labels={"site": "rome"})
-    for name in order:
-        await world.work(name, 2)
-
-    assert world.history["d"][1:] == [{"wifi": 1}, {"lte": 1}]
-
-
-@in_world
-async def test_a_patch_that_replaces_a_value_with_an_object_uncovers_the_defaults_in_it(world):
+async def test_a_patch_that_replaces_a_value_with_an_object_gives_the_defaults_in_it(world):
     await world.update("d", desired={"net": "off"}, labels=IN_OSLO)
     await group(world, net={"mtu": 1})
 
@@ -333,16 +162,63 @@ async def test_a_patch_that_replaces_a_value_with_an_object_uncovers_the_default
     assert world.desired() == {"d": {"net": {"dns": 2, "mtu": 1}}}
 
 
-@pytest.mark.slow
+@pytest.mark.parametrize("schema", [{}, {"oneOf": [{"required": ["wifi"]}, {"required": ["lte"]}]}])
 @in_world
-async def test_more_groups_than_a_document_has_marks_do_not_evict_each_other_for_ever(world):
+async def test_a_move_between_groups_is_one_write(world, schema):
+    """Also if the schema would refuse the defaults of both groups, and of neither."""
     await world.update("d", labels=IN_OSLO)
+    await group(world, wifi=1, hz=50)
+    await group(world, "rome", ROME, lte=1, hz=50)
+    await set_schema(world, schema)
+
+    await world.update("d", labels={"site": "rome"})
+
+    assert world.history["d"][1:] == [{"wifi": 1, "hz": 50}, {"lte": 1, "hz": 50}]
+
+
+@in_world
+async def test_a_device_may_be_in_more_groups_than_it_has_marks(world):
     names = [f"g{number}" for number in range(MARKS_MAX + 1)]
     for name in names:
-        await group(world, name, **{name: 1})
-    revision = world.keys.store.revision
+        await group(world, name, OSLO | {"selection": {"labels": {name: "yes"}}}, **{name: 1})
 
-    for name in names:
-        await world.work(name, 1)
+    await world.update("d", labels=dict.fromkeys(names, "yes"))
 
-    assert (world.keys.store.revision, world.desired()["d"]) == (revision, dict.fromkeys(names, 1))
+    assert world.desired() == {"d": dict.fromkeys(names, 1)}
+
+
+@in_world
+async def test_an_unset_below_a_plain_default_leaves_the_fields_beside_it(world):
+    await world.update("d", labels=IN_OSLO | {"is": "lamp"})
+    await group(world, net="off")
+    await group(
+        world, "lamps", OSLO | {"selection": {"labels": {"is": "lamp"}}, "priority": 1}, net={"dns": 1}
+    )
+
+    await world.update("d", desired={"net": {"mtu": None}})
+
+    assert world.desired() == {"d": {"net": {"dns": 1}}}
+
+
+@in_world
+async def test_the_undo_of_an_earlier_removal_does_not_bring_a_deleted_group_back(world):
+    await world.update("d", labels=IN_OSLO)
+    await group(world, tz="oslo", pin=1234)
+    await group(world, "no-pin", pin=None)
+    await world.groups("Delete", name="oslo")
+
+    await world.change("no-pin", "undo")
+
+    assert await world.sync("d") == {}
+
+
+@in_world
+async def test_an_export_tells_a_row_that_a_reset_has_emptied_from_a_deleted_one(world):
+    """Or the device would get no default or rollout after an import."""
+    await row(world, "deleted", 1, {})
+    await row(world, "reset", 1, {"dim": 1})
+    await reset(world, "reset", "dim")
+
+    page = await listing.find(world.keys, devices_pb2.DevicesFindRequest(as_export=True))
+
+    assert [json.loads(line).get("row_deleted") for line in page.exported] == [True, False]
