@@ -120,7 +120,7 @@ def _findings(seen: Observed) -> Iterator[Finding]:
     for number, snapshot in enumerate(seen.looks):
         yield from _of_the_fleet(seen, snapshot)
         has_advanced = snapshot.state == "done" or (
-            number > 0 and snapshot.stage > seen.looks[number - 1].stage
+            number > 0 and _has_passed(seen.looks[number - 1], snapshot)
         )
         for device in seen.plan.devices:
             found = _of_a_device(seen, snapshot, device, has_advanced=has_advanced)
@@ -141,14 +141,19 @@ def _findings(seen: Observed) -> Iterator[Finding]:
     yield from (Finding("refused", text, name) for name, text in seen.refusals.items())
 
 
+def _has_passed(before: RolloutSnapshot, after: RolloutSnapshot) -> bool:
+    """Returns whether a stage has passed between two snapshots. A group's change stands after its last."""
+    return after.stage > before.stage or after.state == "standing" != before.state
+
+
 def _of_the_fleet(seen: Observed, snapshot: RolloutSnapshot) -> Iterator[Finding]:
     plan = seen.plan
     must_stop = plan.purpose == "bad" and not any(map(seen.is_unseen, plan.devices))
     # The first stage cannot pass if the value harms every device. A running rollout may have grown since.
     stage = 1 if must_stop else snapshot.stage
     allowed, reached = plan.canary * GROWTH ** (stage - 1), len(_reached(snapshot))
-    # A group replaces the devices that the value has not harmed, and in the end serves all.
-    if reached > allowed and (must_stop or (snapshot.state != "running" and not plan.is_standing)):
+    has_stood = any(each.state == "standing" for each in seen.looks)  # it then counts for all members
+    if reached > allowed and (must_stop or (snapshot.state != "running" and not has_stood)):
         yield Finding("stage", f"{reached} devices have got the value, but stage {stage} allows {allowed}")
     if snapshot.state == "done" and snapshot.counts.get("trying"):
         yield Finding("growth", f"it is done while {snapshot.counts['trying']} devices are trying")

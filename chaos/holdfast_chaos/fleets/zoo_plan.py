@@ -74,7 +74,7 @@ class Plan(NamedTuple):
             that is still running.
         aborts: Whether the operator then aborts the rollout before undoing it.
         has_writes: Whether the devices have rows, and a backend writes their documents during the rollout.
-        is_standing: Whether the rollout is a group's. Its devices then have no value of their own at first.
+        is_standing: Whether the rollout creates a group. Its devices then have no own value at first.
     """
 
     seed: int

@@ -48,7 +48,7 @@ Short deadlines make a seed cheap. The deadline of a good rollout outlasts a fau
 STARTS_S: Final = 6
 """The period over which the rollouts start, so that a fault hits them in different states."""
 POLL_S: Final = 0.5
-ENDS: Final = ("done", "aborted", "undone")
+ENDS: Final = ("done", "standing", "aborted", "undone")
 
 
 class Options(NamedTuple):
@@ -239,7 +239,7 @@ class _Seed:
         await self._read_reports()
 
     async def _spread(self, limit_s: float) -> None:
-        """Follows the rollout until it ends or stands, while the backend writes."""
+        """Follows the rollout until it ends, while the backend writes."""
         has_ended = asyncio.Event()
         async with asyncio.TaskGroup() as tasks:
             if self._plan.has_writes:
@@ -251,7 +251,7 @@ class _Seed:
                 if all(each.truth.got_at is None for each in self.simulators):
                     await self._follow((), 0)
                     await asyncio.sleep(POLL_S)
-            await self._follow((*ENDS, "standing"), limit_s)
+            await self._follow(ENDS, limit_s)
             has_ended.set()
         self.seen.overwritten = self._service.count
         if self._plan.has_writes and self._plan.purpose == "obedient":
@@ -287,16 +287,18 @@ class _Seed:
             unchanged_at, polled_at = self._unchanged_at, time.monotonic()
             status = await patiently(partial(self._rollouts.get, self._name))
             self.seen.reason = status.reason or ""
-            is_new = not snapshots or (status.state, status.stage) != snapshots[-1][:2]
-            if force_snapshot or (is_new and status.state in {"running", "standing", *ENDS}):
+            # From then on members get the value unjudged, although the worker is still rewriting them.
+            state = "standing" if status.stands else status.state
+            is_new = not snapshots or (state, status.stage) != snapshots[-1][:2]
+            if force_snapshot or (is_new and state in {"running", *ENDS}):
                 began_at, outcomes = time.monotonic(), await patiently(self._outcomes)
                 truths = {each.device.name: each.truth for each in self.simulators}
                 snapshots.append(
                     RolloutSnapshot(
-                        status.state, status.stage, status.counts, unchanged_at, began_at, outcomes, truths
+                        state, status.stage, status.counts, unchanged_at, began_at, outcomes, truths
                     )
                 )
-            if snapshots and (status.state, status.stage) == snapshots[-1][:2]:
+            if snapshots and (state, status.stage) == snapshots[-1][:2]:
                 self._unchanged_at = polled_at
             if status.state in states or time.monotonic() >= end:
                 return status.state in states

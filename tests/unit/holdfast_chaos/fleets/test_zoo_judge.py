@@ -58,6 +58,8 @@ ABORTED_UNSEEN, KEPT = look("aborted", "failed", UNTOUCHED), look("undone", "kep
         ([FIRST], {"purpose": "obedient", "is_group": True}, "progress"),
         ([look("standing", "overridden", IS_BACK)], {"purpose": "obedient", "is_group": True}, "progress"),
         ([look("standing", "overridden", IS_BACK)], {"purpose": "bad", "is_group": True}, "stage"),
+        ([FIRST, look("standing", "trying", HAS_IT)], {"harm": "hangs", "is_group": True}, "growth"),
+        ([look("aborted", "trying", HAS_IT)], {"canary": 0, "is_group": True}, "stage"),
         (
             [FIRST, look("running", "overridden", HAS_IT, stage=2)],
             {"harm": "hangs", "is_group": True},
