@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import msgspec
@@ -32,23 +31,15 @@ _EMPTY = _digest({}, {})
 """What a deleted row leaves. There is no document if it was deleted before the job had read it."""
 
 
-def _expected(site: Site, query: str) -> dict[str, bytes]:
+def _expected(site: Site) -> dict[str, bytes]:
+    query = database.ALL_DOCUMENTS
     with site.database() as connection, connection.cursor().copy(f"COPY ({query}) TO STDOUT") as rows:
         return {name: _digest(*map(msgspec.json.decode, sections)) for name, *sections in rows.rows()}
 
 
-def changed_rows_have_arrived(site: Site) -> bool:
-    """Reads the documents of the rows that the steady load has changed."""
-    expected = _expected(site, database.TOUCHED_DOCUMENTS)
-    with site.client() as client, ThreadPoolExecutor(16) as pool:
-        devices = pool.map(client.devices.get, expected)
-        found = [_digest(dict(each.desired), dict(each.labels)) if each else _EMPTY for each in devices]
-    return found == [*expected.values()]
-
-
 def compare_all(site: Site) -> Figures:
     """Compares an export with every row. A document without a row is wrong, and so is a missing one."""
-    expected, decode = _expected(site, database.ALL_DOCUMENTS), msgspec.json.Decoder(Exported).decode
+    expected, decode = _expected(site), msgspec.json.Decoder(Exported).decode
     rows, with_report, wrong, examples = len(expected), 0, 0, list[str]()
     for line in site.lines_of(f"device export -n {NAMESPACE} --timeout 1m"):
         if not (text := line.strip(b"[],\n ")):

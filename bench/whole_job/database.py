@@ -56,7 +56,6 @@ _RETIRED = "SELECT id, '{}', '{}' FROM touched WHERE NOT EXISTS (SELECT FROM lam
 _DOCUMENTS = f"SELECT id, {_DOCUMENT} FROM lamps LEFT JOIN groups USING (site)"
 ALL_DOCUMENTS = f"{_DOCUMENTS} UNION ALL {_RETIRED}"
 """The name, settings and labels of each device. A deleted row leaves a document without either."""
-TOUCHED_DOCUMENTS = f"{_DOCUMENTS} WHERE id IN (SELECT id FROM touched) UNION ALL {_RETIRED}"
 
 SPARE_LAMPS = 200
 """The number of lamps that come and go. They follow the others, and never connect."""

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import NamedTuple
 
-import holdfast
+from holdfast.groups import Group
 from holdfast.rollouts import Rollout
 
 from bench.quiet import wait
@@ -19,8 +19,6 @@ from bench.whole_job.site import NAMESPACE, NODES, Site
 
 POLL_S = 2
 QUIET_S, DOWN_S = 60, 20
-SETTLE_S = 3600
-"""How long the defaults of a device may lag behind its row before the comparison counts it as wrong."""
 REPORT_DEVICES = 100_000
 """The number of devices after which the part `report` saves its progress."""
 POISON = "overclock"
@@ -77,23 +75,14 @@ def fill(site: Site, _figures: Figures) -> None:
     site.command(f"follow create lamps --devices {mapping} --install -n {NAMESPACE}")
 
 
-def start_groups(site: Site, figures: Figures) -> None:
-    """Starts one group after the other, as a script would, without waiting for their members."""
+def apply_groups(site: Site, figures: Figures) -> None:
+    """Applies all groups in one call, and waits until their members are rewritten."""
     with site.client() as client, site.database() as connection:
-        started = {rollout.name for rollout in client.rollouts.list()}
-        with timed(figures, "started_s"):
-            for name, defaults in connection.execute("SELECT site, defaults FROM groups").fetchall():
-                if name not in started:
-                    client.rollouts.start(name, defaults, labels={"site": name}, standing=True, canary="100%")
-        poll(site, lambda: groups_stand(site, client))
-
-
-def groups_stand(site: Site, client: holdfast.BlockingClient) -> bool:
-    groups = [each for each in client.rollouts.list() if each.name.startswith("site-")]
-    assert len(groups) == site.state.groups, f"there are {len(groups)} groups"
-    for group in groups:
-        assert group.state in {"running", "standing"}, f"{group.name} is {group.state}: {group.reason}"
-    return all(group.state == "standing" for group in groups)
+        rows = connection.execute("SELECT site, defaults FROM groups").fetchall()
+        groups = [Group(name, defaults, labels={"site": name}) for name, defaults in rows]
+        with timed(figures, "applied_s"):
+            client.groups.apply(groups, canary="100%")
+        poll(site, lambda: all(each.is_settled for each in client.rollouts.list()))
 
 
 def report(site: Site, _figures: Figures) -> None:
@@ -169,12 +158,7 @@ def undo_bad_rollout(site: Site, figures: Figures) -> None:
 def compare(site: Site, figures: Figures) -> None:
     """Waits until the rows that have changed have arrived, and then compares every document once."""
     site.command("follow wait lamps --wait 24h")
-    with timed(figures, "settled_s"):
-        end = time.monotonic() + SETTLE_S
-        poll(site, lambda: comparing.changed_rows_have_arrived(site) or time.monotonic() > end)
     compare_all(site, figures)
-    with site.client() as client:
-        poll(site, lambda: groups_stand(site, client))
 
 
 def compare_all(site: Site, figures: Figures) -> None:
@@ -201,11 +185,7 @@ def restore(site: Site, _figures: Figures) -> None:
 
 
 def take_over(site: Site, _figures: Figures) -> None:
-    """Resumes the jobs, which a restore brings back paused."""
-    with site.client() as client:
-        for rollout in client.rollouts.list():
-            if rollout.state == "paused":
-                client.rollouts.resume(rollout.name)
+    """Resumes the job of the table, which a restore brings back paused."""
     site.command("follow compare fleet/lamps --take-over")
 
 
@@ -221,16 +201,16 @@ _SAME_TABLE = ("reads", "syncs")
 PARTS = {
     "table": Part("create the table in PostgreSQL, and an empty namespace", create_table, ()),
     "fill": Part("follow it, until every device has its document", fill, ("reads", "changes")),
-    "groups": Part("give each group its defaults by a standing rollout", start_groups),
+    "groups": Part("apply the groups, until every member has their defaults", apply_groups),
     "report": Part("every device reports its settings", report),
     "steady": Part(f"only the steady load, for {QUIET_S} s", keep_steady),
     "kill": Part(f"kill a node, start it after {DOWN_S} s, and compare the replicas", kill_node),
-    "bad": Part("a bad standing rollout aborts, and is undone", undo_bad_rollout),
+    "bad": Part("a bad change of a group aborts, and is undone", undo_bad_rollout),
     "compare": Part("compare every document with the table and the defaults", compare, _SAME_TABLE),
     "backup": Part("take a backup, at the default pace", back_up, _SAME_TABLE),
     "restore": Part("delete the cluster, and restore the backup on equal nodes", restore, ()),
     "restored": Part("compare every document, before the job could repair one", compare_all, _SAME_TABLE),
-    "take-over": Part("resume the groups, and follow the table again", take_over),
+    "take-over": Part("follow the table again", take_over),
     "final": Part("compare every document once more", compare, _SAME_TABLE),
 }
 """The parts, in the order in which they run."""
