@@ -23,6 +23,7 @@ WHOLE_MODULES = (
     "holdfast.patterns",
     "holdfast.devices",
     "holdfast.changes",
+    "holdfast.groups",
     "holdfast.rollouts",
     "holdfast.django",
     "holdfast.admin",
@@ -44,8 +45,8 @@ INTERNAL_MEMBERS = {
 }  # fmt: skip
 """Only other modules of the SDK use these."""
 MADE_BY_THE_SDK = (
-    "AdminClient", "ChangePage", "ChangeQueues", "Client", "Devices", "DeviceWatch", "FleetWatch", "Lease",
-    "Rollouts", "Watch",
+    "AdminClient", "ChangePage", "ChangeQueues", "Client", "Devices", "DeviceWatch", "FleetWatch", "Groups",
+    "Lease", "Rollouts", "Watch",
 )  # fmt: skip
 """Programs get these and their blocking forms from calls, so their constructors are internal."""
 # Special methods for `with`, `for` and `in`, and their async versions.
