@@ -18,7 +18,7 @@ from tests.planted.planting import Bug, Edit
 _JOB, _STAGES = "holdfast_worker.rollout.job", "holdfast_worker.rollout.stages"
 _VERDICTS, _FLEET = "holdfast_node.rollouts.verdicts", "holdfast_node.rollouts.fleet"
 _LAYERS, _MARKS = "holdfast._shared.documents.layers", "holdfast._shared.documents.marks"
-_STEPS = "holdfast_node.rollouts.steps"
+_STEPS, _SETTINGS = "holdfast_node.rollouts.steps", "holdfast._shared.documents.settings"
 _DESIGN = "docs/internals/rollouts.md"
 
 _IN_ANY_RUN = (
@@ -119,11 +119,10 @@ _WITH_ROWS = (
         _DESIGN,
         "A member of a group gets its row again.",
         (
-            Edit(_LAYERS, "paths) and not is_default", "paths) or is_default"),
             Edit(
-                _LAYERS,
-                "Holder.OWN, covers=False)\n        _disown",
-                "Holder.HAND, covers=False)\n        _disown",
+                _SETTINGS,
+                "self.notes.unset = True, []",
+                "self.notes.unset = True, self._default_paths(self.rules())",
             ),
         ),
     ),
@@ -138,6 +137,7 @@ _WITH_ROWS = (
                 "not rows.is_deleted(document.record)",
                 "rows is not document",
             ),
+            Edit(_SETTINGS, "live or rows.is_deleted(document.record) or", "live or"),
         ),
     ),
     Bug(

@@ -189,6 +189,21 @@ async def test_a_change_that_does_not_fit_a_member_does_not_start(world, plan, v
     assert refused.value.field == field
 
 
+@pytest.mark.parametrize("plan", [OSLO, STAGED], ids=["at once", "staged"])
+@in_world
+async def test_a_member_whose_defaults_are_already_withheld_blocks_no_change(world, plan):
+    await set_schema(world, {"not": {"required": ["tz", "locked"]}})
+    await stand(world, "old", {"tz": "old"})
+    await members(world, "plain")
+    await members(world, "full", desired={"locked": True})
+    world.devices = [asyncio.create_task(world.live("plain"))]
+
+    await stand(world, "it", {"tz": "new"}, **plan)
+
+    assert world.desired() == {"plain": {"tz": "new"}, "full": {"locked": True}}
+    assert (await verdicts(world, "it"))["full"] == "bad"
+
+
 @in_world
 async def test_an_abort_leaves_the_candidate_only_to_members_that_have_received_it(world):
     """A bridge has pushed it to one that may be asleep."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import Final
 
 from holdfast._shared.documents import layers, marks, patches, schema, trials
 from holdfast._shared.documents.document import Document
@@ -14,6 +15,9 @@ from holdfast._shared.documents.settings import Composition, Conditions, Setting
 from holdfast._shared.protocol.argument_types import invalid
 
 from holdfast_node.rollouts.change import Change, Draft, check_unless_broken, draft_of
+
+_WITHHELD: Final = "withheld"
+"""How the problem of a device begins if defaults do not fit."""
 
 
 def draft_of_trial(change: Change, rule: GroupRule, document: Document, conditions: Conditions) -> Draft:
@@ -49,11 +53,16 @@ def draft_of_trial(change: Change, rule: GroupRule, document: Document, conditio
 def check_fit(
     change: Change, rule: GroupRule, settings: Settings, composition: Composition, conditions: Conditions
 ) -> None:
-    """Raises INVALID if settings lack values of the group, or break the schema by one that is removed."""
+    """Raises INVALID if settings lack values of the group, or break the schema by one that is removed.
+
+    A member whose defaults were already withheld is passed over, or it would block each change of its group.
+    """
     if why := composition.withheld(rule.name):
+        if settings.notes.problems.get(rule.name, "").startswith(_WITHHELD):
+            return
         if text := conditions.schema():  # its error names the field
             schema.check(text, _with_values(change, settings, composition))
-        raise invalid("desired", why)
+        raise invalid("desired", f"would be {why}: give fewer or smaller defaults, or remove own values")
     if None in change.values.values() and not rule.is_deleted:
         check_unless_broken(conditions.schema(), settings.before, composition.desired)
 

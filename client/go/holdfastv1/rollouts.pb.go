@@ -994,7 +994,7 @@ type RolloutsSurveyRequest struct {
 	Until []byte `protobuf:"bytes,7,opt,name=until,proto3" json:"until,omitempty"`
 	// Only the devices that the rollout has written, which is much quicker in a large selection.
 	OnlyMarked bool `protobuf:"varint,8,opt,name=only_marked,json=onlyMarked,proto3" json:"only_marked,omitempty"`
-	// For workers: only these devices, at most 1000.
+	// Only these devices, at most 1000.
 	Devices       []string `protobuf:"bytes,9,rep,name=devices,proto3" json:"devices,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1109,7 +1109,7 @@ type RolloutsSurveyResponse struct {
 	KeptBad uint64 `protobuf:"varint,6,opt,name=kept_bad,json=keptBad,proto3" json:"kept_bad,omitempty"`
 	// For workers: the part of `counts` that the rollout has never written.
 	Unmarked map[string]uint64 `protobuf:"bytes,7,rep,name=unmarked,proto3" json:"unmarked,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	// For workers: the earliest time at which one of these outcomes may change without a write, or 0 if none can.
+	// Always 0.
 	DueMs uint64 `protobuf:"varint,8,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
 	// For workers: how many of the examined devices hold a place in a stage.
 	Places uint64 `protobuf:"varint,9,opt,name=places,proto3" json:"places,omitempty"`

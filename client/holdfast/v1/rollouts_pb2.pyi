@@ -567,7 +567,7 @@ class RolloutsSurveyRequest(_message.Message):
 
     @_builtins.property
     def devices(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """For workers: only these devices, at most 1000."""
+        """Only these devices, at most 1000."""
 
     def __init__(
         self,
@@ -657,7 +657,7 @@ class RolloutsSurveyResponse(_message.Message):
     kept_bad: _builtins.int
     """For workers: how many of the `kept` devices are bad. The others are unknown."""
     due_ms: _builtins.int
-    """For workers: the earliest time at which one of these outcomes may change without a write, or 0 if none can."""
+    """Always 0."""
     places: _builtins.int
     """For workers: how many of the examined devices hold a place in a stage."""
     stands: _builtins.bool
