@@ -494,8 +494,9 @@ def test_all_other_methods_and_pages(cluster, caller):
 
     for channel, options in ways(cluster, caller):
         found = {path: status(first_answer, channel, path, data, options) for path, data in calls.items()}
+        for_users = [path for path in found if "GroupStore" not in path]  # its Get is not that of Groups
         assert {path for path in found if found[path] not in REFUSALS} == {
-            path for path in found if MAY[caller] is not None and path.split("/")[2] in allowed
+            path for path in for_users if MAY[caller] is not None and path.split("/")[2] in allowed
         }
         assert REFUSALS & set(found.values()) == {expected(caller, b"none", "r")}
     token = cluster.tokens.get(caller, "")

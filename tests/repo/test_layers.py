@@ -245,6 +245,7 @@ STOPS_AT = {
         "holdfast_node.cache.encoding.commands",
         "holdfast_node.cache.encoding.operations",
         "holdfast_node.cache.encoding.plain",
+        "holdfast_node.cache.group_rules",
         "holdfast_node.cache.mirror.steps",
         "holdfast_node.cache.op",
         "holdfast_node.cache.policy",
