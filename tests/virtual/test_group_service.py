@@ -85,4 +85,4 @@ async def test_groups_that_start_at_once_do_not_start_over_for_each_other(cluste
 
     assert len(await client.groups.list()) == 40
     assert counts["document_in"] == 80
-    assert counts["read"] <= 4 * 40
+    assert counts["read"] <= 3 * 40

@@ -23,7 +23,8 @@ class GroupMethods:
 
     def __init__(self, store: Store, records: Records, groups: GroupStore, host: Host) -> None:
         self._store, self._records, self._groups, self._host = store, records, groups, host
-        self._starter = Starter(store, records, Standing(store.namespace, records, groups), host)
+        self._standing = Standing(store.namespace, records, groups)
+        self._starter = Starter(store, records, self._standing, host)
 
     async def list(self, _request: pb.GroupsListRequest) -> pb.GroupsListResponse:
         rules = (await self._groups.read()).rules
@@ -38,6 +39,9 @@ class GroupMethods:
     async def apply(self, request: pb.GroupsApplyRequest) -> pb.GroupsApplyResponse:
         order = Applying(request, self._store, self._host.home())
         await order.check()
+        if not (request.groups or request.prune):  # that is how the SDK asks whether groups work yet
+            await self._standing.groups()
+            return pb.GroupsApplyResponse()
         differences = await _differences(await self._starter.start(order), dry_run=request.dry_run)
         differences += [await self._under_way(rule) for rule in order.under_way]
         differing = {each.name for each in differences}

@@ -456,8 +456,8 @@ def _put(key: bytes, value: object) -> Any:
 def awaited(rollout: pb.Rollout) -> str:
     """Describes what the rollout is waiting for, or returns "" if it has ended or was not started."""
     if rollout.state == "running" and rollout.stands:
-        count = count_text(rollout.counts.get("waiting", 0), "device")
-        return f"the worker to rewrite {count}. Every sync already gets the values"
+        devices = count_text(rollout.counts.get("waiting", 0), "device")
+        return f"the worker to rewrite {devices}. Every sync already gets the values"
     if rollout.state == "running":
         return _awaited_in_stage(rollout)
     if rollout.state == "undoing" and (count := rollout.counts.get("reverting", 0)):

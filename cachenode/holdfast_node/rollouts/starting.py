@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import NamedTuple, Protocol
 
-from holdfast._shared.documents.groups import NO_GROUPS, Groups
+from holdfast._shared.documents.groups import Groups
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
@@ -129,7 +129,7 @@ class Starter:
 
     async def _propose(self, order: Order) -> _Proposal | Started:
         """Reads the jobs and the groups. Returns `Started` if an earlier attempt has done the work."""
-        groups = await self._standing.groups() if order.is_standing else NO_GROUPS
+        groups = self._store.groups  # `review` needs a copy that is older than the jobs
         jobs = await self._records.read()
         if order.is_standing and jobs.guard:  # without it, this node may not know the jobs' namespace yet
             await self._standing.review(groups, jobs.rollouts)

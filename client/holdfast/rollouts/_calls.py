@@ -41,8 +41,9 @@ async def call(client: Any, request: Any, timeout_s: float | None, *, is_start: 
 async def start(client: Any, request: Any, timeout_s: float | None) -> Any:
     """Sends a request that starts rollouts. It examines their devices, which may take minutes."""
     if timeout_s is None:  # without a cluster, the request itself would try for minutes
-        await call(client, pb.RolloutsListRequest(limit=1), None)
-        if not isinstance(request, pb.RolloutsStartRequest) or request.plan.standing:
+        if isinstance(request, pb.RolloutsStartRequest) and not request.plan.standing:
+            await call(client, pb.RolloutsListRequest(limit=1), None)
+        else:
             with suppress(MethodNotSupportedError):  # the same holds until an upgrade is finalized
                 await call(client, GroupsApplyRequest(dry_run=True), None)
         timeout_s = START_S
