@@ -131,7 +131,8 @@ class Selector:
             yield found, first.to_bytes(INDEX_BYTES) if first < len(self._names) else b""
 
     async def _read_name(self, device: str) -> Document | None:
-        return self._document(key := device.encode(), *await self._store.read(key))
+        key = device.encode()
+        return self._document(key, *await self._store.read(key))
 
     def _document(self, key: bytes, value: bytes, revision: int) -> Document | None:
         store = self._store
