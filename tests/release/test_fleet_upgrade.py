@@ -22,7 +22,7 @@ from tests.release.working import worker
 pytestmark = pytest.mark.slow
 
 RELEASE = "0.7.0"
-AT_ONCE = {"canary": "100%", "soak": 0}
+AT_ONCE = {"canary": "100%", "soak": 0, "deadline": 20}
 SITES = {
     "plain": "oslo", "own": "oslo", "unset": "oslo", "row": "oslo", "leaver": "oslo", "aborted": "rome",
     "undone": "lima", "canary": "bergen", "waiting": "bergen", "outside": "nowhere",
@@ -157,7 +157,7 @@ def check_refusals(cluster):
             lambda: client.rollouts.start("new", {"tz": "new"}, prefix="new", standing=True),
         )
         assert all("`holdfast cluster upgrade --finalize`" in each for each in threads.map(refusal, writes))
-    eventually(lambda: "groups-frozen" in str(command(cluster, "cluster status", None)), "it is a finding")
+    eventually(lambda: "groups-frozen" in str(command(cluster, "cluster health")), "it is a finding")
 
 
 @pytest.mark.timeout(300)

@@ -106,6 +106,8 @@ def test_everything_is_found_as_the_release_found_it(found: Found, is_restored: 
         it for part in ("members", "rows") for each in stored[part].values() for it in each.values()
     ):
         document["marks"] = [{name: it[name] for name in it.keys() - OLD_FIELDS} for it in document["marks"]]
+    for states in stored["rollouts"].values():  # a group serves although a restore has paused its job
+        states[GROUP] = "standing"
 
     assert differences(stored, found) == {}
 
