@@ -46,7 +46,7 @@ def register(root: click.Group) -> None:
     text = """Gives groups of devices their default settings.
 
     A group selects devices by prefix and labels. They get its values wherever they have none of their own.
-    To change a single default, run `holdfast rollout start --standing`.
+    To change a single default, use `rollout start --standing`.
     """
     group = command_group(root, "group", text, EXAMPLES)
     subcommand(group, "list", _LIST_EXAMPLES)(list_groups)

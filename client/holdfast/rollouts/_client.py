@@ -43,31 +43,15 @@ class Rollouts:
         self._client = client
 
     async def start(
-        self,
-        name: str,
-        desired: Mapping[str, Any],
-        *,
-        prefix: str = "",
-        labels: Mapping[str, str] | None = None,
-        where: str | Iterable[str] = (),
-        differs: bool = False,
-        silent_for: Duration = 0,
-        default_problems: bool = False,
-        devices: Iterable[str] | None = None,
-        all_devices: bool = False,
-        canary: int | str | None = None,
-        growth: float | None = None,
-        rate: float | None = None,
-        soak: Duration | None = None,
-        deadline: Duration | None = None,
-        max_failures: str | None = None,
-        heard_again: bool = False,
-        standing: bool = False,
-        group: str = "",
-        priority: int | None = None,
-        dry_run: bool = False,
-        timeout_s: float | None = None,
-    ) -> Rollout:
+        self, name: str, desired: Mapping[str, Any], *,
+        prefix: str = "", labels: Mapping[str, str] | None = None, where: str | Iterable[str] = (),
+        differs: bool = False, silent_for: Duration = 0, default_problems: bool = False,
+        devices: Iterable[str] | None = None, all_devices: bool = False,
+        canary: int | str | None = None, growth: float | None = None, rate: float | None = None,
+        soak: Duration | None = None, deadline: Duration | None = None, max_failures: str | None = None,
+        heard_again: bool = False, standing: bool = False, group: str = "", priority: int | None = None,
+        dry_run: bool = False, timeout_s: float | None = None,
+    ) -> Rollout:  # fmt: skip
         """Checks the selected devices, starts a rollout, and returns it without waiting for it to end.
 
         Give either a selection or `all_devices`. Durations are seconds or `timedelta` objects.

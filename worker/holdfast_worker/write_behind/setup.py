@@ -101,7 +101,7 @@ async def _warn_of_defaults(tracker: Tracker, client: Client, mapping: Mapping) 
         if await client.groups.list():
             tracker.note(
                 "warning: the table also gets the defaults of groups. If you warm from it, they become the"
-                " devices' own values: refill from `holdfast device export` or a backup instead"
+                " devices' own values: refill from an export of the devices or a backup instead"
             )
 
 
