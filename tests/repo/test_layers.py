@@ -255,6 +255,7 @@ STOPS_AT = {
         "holdfast_node.web.*",
         "holdfast_node.backup.*",
         "holdfast_node.devices.*",
+        "holdfast_node.groups.*",
         "holdfast_node.jobs.*",
         "holdfast_node.mirror.*",
         "holdfast_node.queues.*",
