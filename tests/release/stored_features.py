@@ -308,11 +308,26 @@ def _rollouts(cluster: ProcessCluster) -> Found:
         return {
             rollout.name: {
                 **vars(client.rollouts.get(rollout.name)),
-                "outcomes": {each.device: each.outcome for each in client.rollouts.devices(rollout.name)},
+                "outcomes": _outcomes(client, rollout.name),
                 "levels": levels(client, rollout.name),
             }
             for rollout in client.rollouts.list()
         }
+
+
+def _outcomes(client: holdfast.BlockingClient, name: str) -> Found:
+    """Those of a standing rollout are known only once the upgrade is finalized."""
+    devices = () if name.endswith("-standing") else client.rollouts.devices(name)
+    return {each.device: each.outcome for each in devices}
+
+
+def with_groups(rollouts: Found) -> Found:
+    """Recorded rollouts as they are today: a group waits for nothing, and no device has `left`."""
+    group = {"state": "standing", "waits_for": "", "problem": "", "outcomes": {}}
+    return {
+        name: steady(rollout, ("left",)) | (group if name.endswith("-standing") else {})
+        for name, rollout in rollouts.items()
+    }
 
 
 def levels(client: holdfast.BlockingClient, rollout: str) -> list[int | None]:

@@ -92,6 +92,7 @@ class TestRelease030(TestRelease020):
         for queue in (*then["queues"].values(), *now["queues"].values()):  # ids and revisions are new
             queue |= {"id": 0, "waiting": sorted(queue["waiting"])}
         then["namespaces"]["default"]["eviction"] = "expiring"  # as when its upgrade is finalized
+        then["rollouts"] = steady(stored_features.with_groups(then["rollouts"]), LATE)
         if self.release == "0.3.0":
             then["jobs"] = corrected(then["jobs"])
         assert differences(then, now, may_grow=True) == {}

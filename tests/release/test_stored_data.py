@@ -187,6 +187,7 @@ class TestRelease030(TestRelease020):
         """Those in snapshots, and those that are only in the WAL."""
         then, now = (steady(each["features"][what], LATE) for each in (record, found))
         then = corrected(then) if (what, self.release) == ("jobs", "0.3.0") else then
+        then = steady(stored_features.with_groups(then), LATE) if what == "rollouts" else then
 
         assert differences(then, now, may_grow=what != "queues") == {}
 
