@@ -111,28 +111,25 @@ class Model:
         device.unset = {each for each in device.unset if not overlaps(each, [path])}
 
     def offered(self, name):
-        return [path for group in self.groups_of(name) for path in (*group.paths(), *group.values(name))]
+        """The fields that its groups have, or are trying, or that it has kept from an aborted change."""
+        shown, groups = self.settings(name).items(), self.groups_of(name)
+        kept = [path for group in groups for path, _ in group.values(name).items() & shown]
+        return {*kept, *(path for group in groups for path in group.paths())}
 
     def patch(self, name, values):
         """An unset keeps away only the defaults that the device's groups have now."""
         device = self.devices[name]
-        device.own = [each for each in device.own if not overlaps(each[1], values)]
-        device.own += [(None, *each) for each in present(values).items()]
         device.is_deleted = False
         for path in values.keys() - present(values):
-            device.unset |= {
-                max(path, each, key=len) for each in self.offered(name) if overlaps(each, [path])
-            }
-        self.end_unsets(name)
+            device.unset |= {max(path, it, key=len) for it in self.offered(name) if overlaps(it, [path])}
+        device.own = [each for each in device.own if not overlaps(each[1], values)]
+        device.own += [(None, *each) for each in present(values).items()]
+        device.unset -= present(values).keys()
         self.end_trials(name, values)
 
-    def end_unsets(self, name):
-        by_hand = [path for rollout, path, _ in self.devices[name].own if not rollout]
-        self.devices[name].unset -= {at for path in by_hand for at in (path, path.partition("/")[0])}
-
     def replace(self, name, values):
+        self.devices[name].unset |= self.offered(name)
         self.devices[name].own = []
-        self.devices[name].unset |= {*self.offered(name)}
         self.end_trials(name, ALL)
         self.patch(name, values)
 
@@ -143,7 +140,7 @@ class Model:
     def reimport(self, name):
         """An export has the values of rollouts as own ones, and no trial."""
         self.devices[name].own = [(None, path, value) for _, path, value in self.devices[name].own]
-        self.end_unsets(name)
+        self.devices[name].unset -= self.own(name).keys()
         self.end_trials(name, ALL)
 
     def revive(self, name):

@@ -222,3 +222,16 @@ async def test_an_export_tells_a_row_that_a_reset_has_emptied_from_a_deleted_one
     page = await listing.find(world.keys, devices_pb2.DevicesFindRequest(as_export=True))
 
     assert [json.loads(line).get("row_deleted") for line in page.exported] == [True, False]
+
+
+@in_world
+async def test_an_unset_object_stays_without_defaults_when_it_gets_a_field(world):
+    await world.update("d", labels=IN_OSLO)
+    await group(world, net="off")
+    await world.update("d", desired={"net": None})
+    await group(world, "dns", net={"dns": 1})
+
+    await world.update("d", desired={"net": {"mtu": 2}})
+    await world.update("d", desired={"dim": 3})
+
+    assert world.desired() == {"d": {"net": {"mtu": 2}, "dim": 3}}

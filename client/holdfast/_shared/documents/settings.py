@@ -373,12 +373,16 @@ class Settings:
         document.has_recomposed |= has_new_notes or has_new_rules
 
     def _unset_after(self, desired: Json) -> list[Path]:
-        """A value ends an unset, unless it comes from an ordinary rollout or from the undo of one."""
+        """A value ends an unset, unless it comes from an ordinary rollout or from the undo of one.
+
+        An object does not, since these settings were composed without the defaults inside it.
+        """
         document, unset = self._document, self.notes.unset
         if not unset:
             return unset
         passing = PathSet([*layers.ordinary_paths(document), *marks.restored_fallbacks(document.record)])
-        return [path for path in unset if patches.at(desired, path) is None or passing.overlaps(path)]
+        is_open = {path: isinstance(patches.at(desired, path), dict | None) for path in unset}
+        return [path for path in unset if is_open[path] or passing.overlaps(path)]
 
     def _fallbacks_after(self, composition: Composition, gone: list[Path]) -> dict[Path, Any]:
         """Returns `Inheritance.fallbacks` for these settings. `gone` are the defaults that they lack."""
