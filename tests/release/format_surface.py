@@ -78,6 +78,17 @@ They may go, with the fields that hold them. The numbers of those fields must be
 release is recorded.
 """
 
+OF_STANDING_ROLLOUTS: Final = {
+    "holdfast.v1.DeviceRecord.Mark": ("covered", "knows_unsets", "owed_ms", "unproven", "is_suspect", "labels"),
+    "holdfast_node.v1.RolloutSearch": ("has_no_older_rivals",),
+    "holdfast_node.v1.RolloutTally": ("due_ms",),
+}
+"""Fields that only the standing rollouts of the latest release use, and whose numbers are reserved.
+
+Nodes refuse to serve those rollouts, and keep the fields of a mark as unknown ones until old_marks.py reads
+them. Empty this when a release is recorded.
+"""
+
 # Every message of these packages is stored or sent to peers.
 PACKAGES: Final = ("holdfast_node.v1", "holdfast_raft.v1")
 
@@ -161,6 +172,7 @@ def _dispensable(then: Described) -> list[str]:
 
     paths = [f"messages {name}" for name in RETIRED]
     paths += [f"messages {message} {name}" for message, name in retired_fields(then)]
+    paths += [f"messages {message} {name}" for message, names in OF_STANDING_ROLLOUTS.items() for name in names]
     paths += [f"levels {name}" for name, level in then["levels"].items() if level <= LEVEL_MIN]
     return paths + [f"features {level}" for level in range(LEVEL_MIN + 1)]
 

@@ -210,7 +210,7 @@ class _Conversion:
         self._notes.unset = [*dict.fromkeys(unset)]
 
     def _maybe_unset(self, mark: Mark) -> list[Path]:
-        """Below level 8, a mark left out the defaults that it had not given, so they may have been unset."""
+        """Before 0.7.0, a mark left out the defaults that it had not given, so they may have been unset."""
         change = _change_of(mark, self._document.groups)
         if change is None or mark.withdrawn or _rest_of(mark).knows_unsets:
             return []
