@@ -7,6 +7,7 @@ import json
 from dataclasses import replace
 
 import pytest
+from holdfast._shared.device_rules import DeviceRules, OwningTable
 from holdfast._shared.documents import methods
 from holdfast._shared.documents.groups import State
 from holdfast._shared.job_keys import STATES
@@ -104,6 +105,49 @@ async def test_deleting_a_group_that_the_namespace_never_knew_rewrites_its_heirs
     await world.work(deleted.difference.rollout.name)
 
     assert (world.desired(), world.writes["other"]) == ({"d": {"dim": 1}, "other": {"dim": 2}}, 1)
+
+
+async def heir(world):
+    """Returns once the device d has a value of the group oslo, which the namespace does not know."""
+    await members(world, "d")
+    await stand(world, "oslo", {"tz": "oslo"})
+    world.group_store.groups = replace(world.group_store.groups, rules=())
+    await world.sync("d")
+
+
+@in_world
+async def test_a_group_that_becomes_known_with_the_same_values_ends_the_problem_of_its_heirs(world):
+    await heir(world)
+
+    await stand(world, "again", {"tz": "oslo"}, group="oslo")
+
+    request = devices_pb2.DevicesFindRequest(selection={"default_problems": True})
+    assert not (await methods.UNARY["Find"](world.keys, request)).documents
+
+
+@in_world
+async def test_an_unknown_group_can_be_deleted_after_a_trial_of_its_name_was_undone(world):
+    await heir(world)
+    await world.start("again", {"tz": "rome"}, group="oslo", **STAGED)
+    await world.change("again", "undo")
+    await world.work("again")
+    assert await world.sync("d") == {"tz": "oslo"}
+
+    deleted = await world.groups("Delete", name="oslo")
+    await world.work(deleted.difference.rollout.name)
+
+    assert world.desired() == {"d": {}}
+
+
+@in_world
+async def test_a_member_of_a_followed_table_gets_no_default_before_its_row_also_after_a_rollout(world):
+    world.keys.rules = DeviceRules(is_adopted=True, table=OwningTable("t", "job", "id", False, ""))
+    await world.sync("d")
+    await world.start("dim", {"dim": 1}, **ALL)
+    await world.work("dim", for_s=1)
+    await world.start("all", {"tz": "UTC"}, standing=True, **ALL)
+
+    assert await world.sync("d") == {"dim": 1}
 
 
 @in_world

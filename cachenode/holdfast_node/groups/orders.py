@@ -179,9 +179,9 @@ class Deleting(_GroupOrder):
         rule, names = groups.by_name.get(self._name), self._names(jobs, groups)
         if rule is not None and not rule.is_deleted:
             return [self._deletion(rule, RolloutPlan(), names)]
-        if rule is None and not self._heirs:
+        if (rule is None or rule.is_untried) and not self._heirs:
             self._heirs = await sweeps.count_heirs(self._store, self._name)
-        if rule is not None or not self._heirs:
+        if not self._heirs:
             raise unknown_group(self._store.namespace, self._name)
         record = self._deletion(GroupRule(self._name), RolloutPlan(), names)
         record.set_devices(Counter({Outcome.WAITING.value: self._heirs}), Counter())

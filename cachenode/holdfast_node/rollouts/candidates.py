@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Final
 
 from holdfast._shared.documents import layers, marks, patches, schema, trials
 from holdfast._shared.documents.document import Document
@@ -11,13 +10,10 @@ from holdfast._shared.documents.groups import GroupRule
 from holdfast._shared.documents.marks import Field
 from holdfast._shared.documents.patches import Path
 from holdfast._shared.documents.path_set import PathSet
-from holdfast._shared.documents.settings import Composition, Conditions, Settings
+from holdfast._shared.documents.settings import WITHHELD, Composition, Conditions, Settings
 from holdfast._shared.protocol.argument_types import invalid
 
 from holdfast_node.rollouts.change import Change, Draft, check_unless_broken, draft_of
-
-_WITHHELD: Final = "withheld"
-"""How the problem of a device begins if defaults do not fit."""
 
 
 def draft_of_trial(change: Change, rule: GroupRule, document: Document, conditions: Conditions) -> Draft:
@@ -58,7 +54,7 @@ def check_fit(
     A member whose defaults were already withheld is passed over, or it would block each change of its group.
     """
     if why := composition.withheld(rule.name):
-        if settings.notes.problems.get(rule.name, "").startswith(_WITHHELD):
+        if settings.notes.problems.get(rule.name, "").startswith(WITHHELD):
             return
         if text := conditions.schema():  # its error names the field
             schema.check(text, _with_values(change, settings, composition))

@@ -119,7 +119,7 @@ class Member:
         if patches.difference(self._settings.before, composition.desired):
             return False
         notes, sources = self._settings.notes, composition.composed.sources
-        is_noted = composition.withheld(self._group) in ("", notes.problems.get(self._group))
+        is_noted = composition.problems.get(self._group, "") == self._settings.noted_problem(self._group)
         return is_noted and notes.inherited == {path: group for path, (group, _) in sources.items()}
 
     def _decided(self) -> list[Path]:

@@ -58,12 +58,14 @@ class _Stored:
         before: The document to which it was applied.
         version: The version after it, as the device sees it.
         published: The future from `Notices.expect`, or None if nothing has changed.
+        has_new_settings: Whether `desired` has changed. A report changes it if it brings defaults.
     """
 
     state: Json
     before: Document
     version: int
     published: asyncio.Future[bool] | None = None
+    has_new_settings: bool = False
 
 
 class Actions:
@@ -137,7 +139,7 @@ class Actions:
                 before.delta() and self._may_remind(before.device, stored.version)
             )
         if not published.done():
-            if not _may_differ(before, stored.state):
+            if not (stored.has_new_settings or _may_differ(before, stored.state)):
                 return False
             await asyncio.wait([published], timeout=NOTICE_S)
         return not (published.done() and published.result())
@@ -199,7 +201,7 @@ class Actions:
         if request.is_replay:
             self._replayed.add(device)
         version = shadows.visible(response.version, document.record.hidden_versions)
-        return _Stored(shown, document, version, published)
+        return _Stored(shown, document, version, published, bool(response.changes.desired))
 
     async def _read_record(self, device: str) -> Document:
         """Reads a document as it is stored, with its receipts and marks. A missing one has version 0."""

@@ -50,7 +50,10 @@ class Edit:
         yield from intents.erased(self._given, self._replace, [patches.pointer(path)[1:] for path in paths])
 
     def apply(self, document: Document, settings: Settings, changes: pb.DeviceChanges) -> bool:
-        """Applies the patches, describes the effect in `changes`, and returns whether there was any."""
+        """Applies the patches, and describes the effect in `changes`.
+
+        Returns whether one of its own sections has changed. Defaults that come with it do not count.
+        """
         changes.SetInParent()
         untried = confirmation.untried(document.record) if document.record.marks else []
         # The labels decide about the defaults, and a report shows whether the device has drifted.
@@ -63,9 +66,10 @@ class Edit:
                     setattr(changes, name, patches.encoded(changed))
         if "desired" in self._given:
             self._change_settings(document, settings, changes, untried)
-        elif (changes.labels or settings.has_room) and (changed := settings.refresh()):
+            return bool(changes.labels or changes.reported or changes.desired or changes.resent)
+        if (changes.labels or settings.has_room) and (changed := settings.refresh()):
             changes.desired = patches.encoded(changed)
-        return bool(changes.labels or changes.reported or changes.desired or changes.resent)
+        return bool(changes.labels or changes.reported)
 
     def _patch(self, name: str, before: Json) -> Json:
         """Returns the patch of a section, with the deletions that `replace_paths` stands for."""
@@ -128,7 +132,7 @@ class Edit:
         settings.unset(deleted, but=acknowledged)
         if self._replace or ("desired",) in self._replaced:
             settings.unset_all(but=acknowledged)
-        settings.decide([*decided, *deleted])
+        settings.decide([*decided, *deleted], but=acknowledged)
         own = patches.merged({} if self._replace else own, patch)
         return composing.without(own, acknowledged & patches.fields(patch).keys()) if acknowledged else own
 
@@ -140,7 +144,7 @@ class Edit:
         if not (self._from_device or "reported" in self._given):
             return set()
         is_decided = PathSet(decided).overlaps
-        return {path for path in settings.notes.inherited if not is_decided(path)}
+        return {path for path in settings.left_to_groups() if not is_decided(path)}
 
     def _own_after_reset(self, document: Document, settings: Settings) -> Json:
         before, own = settings.before, settings.own

@@ -124,8 +124,9 @@ class GroupRule:
 
     @property
     def is_untried(self) -> bool:
-        """Whether the group is new, and only has candidates so far."""
-        return bool(self.candidates) and self.values == "{}" and self.candidates == self.changes
+        """Whether the group is new, and none of its changes stands."""
+        stands = any(each.state is State.STANDING for each in self.changes)
+        return bool(self.changes) and self.values == "{}" and not stands
 
     @cached_property
     def size(self) -> int:

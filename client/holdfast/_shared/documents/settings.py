@@ -21,7 +21,7 @@ from holdfast._shared.device_rules import NO_RULES, DeviceRules
 from holdfast._shared.documents import composing, layers, marks, old_marks, patches, rows, schema, trials
 from holdfast._shared.documents.composing import Composed, Offer
 from holdfast._shared.documents.document import Document
-from holdfast._shared.documents.groups import GroupRule, State, Trials
+from holdfast._shared.documents.groups import Default, GroupRule, State, Trials
 from holdfast._shared.documents.inheritance import FALLBACK, Inheritance
 from holdfast._shared.documents.marks import Mark
 from holdfast._shared.documents.patches import Json, Path
@@ -33,9 +33,11 @@ from holdfast.errors import InvalidError
 SMALL_CHARS: Final = 4 * patches.FIELDS_MAX
 """JSON up to this length cannot exceed a document's limits on fields and bytes."""
 PROBLEM_CHARS_MAX: Final = 200
+WITHHELD: Final = "withheld"
+"""How the problem of a device begins if defaults do not fit."""
 _UNKNOWN: Final = "kept, because the namespace does not know this group"
 _OLD_WINNER: Final = "kept from 0.7.0, although an older group has the same priority"
-_FULL: Final = "withheld, because the namespace is full"
+_FULL: Final = f"{WITHHELD}, because the namespace is full"
 
 
 class Conditions(NamedTuple):
@@ -116,17 +118,24 @@ class Settings:
     def rules(self) -> list[GroupRule]:
         """Returns the groups that the device is in now, with the winner first."""
         document = self._document
-        if not document.groups.live or rows.is_deleted(document.record) or self._awaits_row():
+        if not document.groups.live or self._is_deleted() or self._awaits_row():
             return []
         if (labels := document.record.labels.json) not in self._rules:
             self._rules[labels] = document.groups.of_device(document.device, document.values("labels"))
         return self._rules[labels]
 
+    def _is_deleted(self) -> bool:
+        """The stored settings say nothing about a row that is just replacing them."""
+        record = self._document.record
+        return record.row_deleted if self._has_row else rows.is_deleted(record)
+
     def _awaits_row(self) -> bool:
         """A default must not replace the value that a device runs from a row that has yet to be copied."""
         table, document = self._conditions.rules.table, self._document
         is_followed = table is not None and document.device.startswith(table.prefix)
-        return is_followed and not self._has_row and document.is_unknown("desired")
+        if not is_followed or self._has_row:
+            return False
+        return document.is_unknown("desired") or (document.record.is_partial and not self.notes.inherited)
 
     @property
     def are_all_own(self) -> bool:
@@ -145,7 +154,17 @@ class Settings:
             return False
         return bool(stored.digest) or self.are_all_own
 
+    def noted_problem(self, group: str) -> str:
+        """Returns what `Composition.problems` had for a group at the last write, or "" if nothing."""
+        problem = self.notes.problems.get(group, "")
+        return problem if problem == _UNKNOWN or problem.startswith(WITHHELD) else ""
+
     # ---- what a write says about own values ----
+
+    def left_to_groups(self) -> set[Path]:
+        """Returns the fields that the device inherits, or may inherit because it has no value for them."""
+        lacking = (at for at in self._default_paths(self.rules()) if patches.at(self.before, at) is None)
+        return {*self.notes.inherited, *lacking}
 
     def unset(self, paths: Collection[Path], but: Collection[Path] = ()) -> None:
         """Keeps away the defaults that the device's groups have now at, above or below these paths.
@@ -175,10 +194,11 @@ class Settings:
     def _unset(self, paths: list[Path], but: Collection[Path]) -> None:
         self.notes.unset = [*dict.fromkeys([*self.notes.unset, *(at for at in paths if at not in but)])]
 
-    def decide(self, paths: Collection[Path]) -> None:
-        """Records that a write has decided these fields, so that their fallbacks end."""
+    def decide(self, paths: Collection[Path], but: Collection[Path] = ()) -> None:
+        """Records that a write has decided these fields, which ends their fallbacks. `but` stay defaults."""
         if self.notes.fallbacks:
-            self._end_fallbacks(PathSet(paths).overlaps)
+            meant = PathSet(paths)
+            self._end_fallbacks(lambda at: meant.overlaps(at) and not (at in but and self._is_default(at)))
 
     def reset(self, paths: Collection[Path]) -> None:
         """Lets the defaults at and below these paths apply again."""
@@ -260,50 +280,58 @@ class Settings:
     def _offers_of_unknown(self) -> list[Offer]:
         """An unknown group is not a deleted one, so a device keeps the values that it has from it.
 
-        It also keeps them while a new group of that name is being tried, except in its own trial.
+        A member of a new group of that name keeps them until a change stands, except in its own trial.
         """
         document, inherited, offers = self._document, self.notes.inherited, list[Offer]()
-        for group in () if rows.is_deleted(document.record) else dict.fromkeys(inherited.values()):
+        for group in () if self._is_deleted() else dict.fromkeys(inherited.values()):
             rule = document.groups.by_name.get(group)
-            is_unknown = rule is None or (rule.is_untried and self.notes.problems.get(group) == _UNKNOWN)
-            if is_unknown and group != FALLBACK:
+            if group != FALLBACK and (rule is None or self._awaits_values(rule)):
                 own_trials = (mark for mark in document.record.marks[:] if rule and mark.group == group)
                 tried = {path for mark in own_trials for path in marks.paths_of(mark)}
                 paths = (path for path, name in inherited.items() if name == group and path not in tried)
                 offers.append((group, composing.defaults_at(paths, self.before)))
         return offers
 
+    def _awaits_values(self, rule: GroupRule) -> bool:
+        document = self._document
+        was_unknown = self.notes.problems.get(rule.name) == _UNKNOWN
+        return was_unknown and rule.is_untried and rule.selects(document.device, document.values("labels"))
+
     def _fitted(self, own: Json, offers: list[Offer], unset: PathSet) -> tuple[Composed, dict[str, str]]:
-        """Composes the settings, without the new values of as few groups as it can tell are at fault."""
-        composed = composing.compose(own, offers, unset)
-        if not self._has_new(composed) or not (objection := self._objection(composed)):
-            return composed, {}
-        adding = self._adding(composed)
-        for group in reversed(adding) if len(adding) > 1 else ():
-            composed = composing.compose(own, self._without_new(offers, [group]), unset)
-            if not self._objection(composed):
-                return composed, {group: objection}
-        composed = composing.compose(own, self._without_new(offers, adding), unset)
-        if self._has_new(composed) and self._objection(composed):  # lower groups have taken their place
-            composed = composing.compose(own, self._without_new(offers, dict(offers)), unset)
-        return composed, dict.fromkeys(adding, objection)
+        """Composes the settings with all the new values that fit, and names the groups of the others."""
+        wanted = composing.compose(own, offers, unset)
+        if not self._has_new(wanted) or not (objection := self._objection(wanted)):
+            return wanted, {}
+        composed = self._without_misfits(own, offers, unset, _groups_beyond(wanted, self.before))
+        return composed, dict.fromkeys(_groups_beyond(wanted, composed.desired), objection)
+
+    def _without_misfits(self, own: Json, offers: list[Offer], unset: PathSet, adding: list[str]) -> Composed:
+        """Withholds values of one group, or else of all. It spares the fields that the device has."""
+
+        def without(groups: Collection[str], is_withheld: Callable[[Path, Any], bool]) -> Composed:
+            def rest(defaults: Mapping[Path, Default]) -> dict[Path, Default]:
+                return {path: it for path, it in defaults.items() if not is_withheld(path, it.value)}
+
+            fewer = [(group, rest(defaults) if group in groups else defaults) for group, defaults in offers]
+            return composing.compose(own, fewer, unset)
+
+        single, every = [[group] for group in reversed(adding)], dict(offers)
+        for groups in (*single, adding) if len(adding) > 1 else single:
+            for is_withheld in (self._is_added, self._is_new):
+                if not self._objection(composed := without(groups, is_withheld)):
+                    return composed
+        # Lower groups have taken their place, or the settings do not fit in any case.
+        replaced, least = without(every, self._is_added), without(every, self._is_new)
+        return replaced if self._objection(replaced) in ("", self._objection(least)) else least
+
+    def _is_added(self, path: Path, _: Any) -> bool:
+        return patches.at(self.before, path) is None
 
     def _is_new(self, path: Path, value: Any) -> bool:
         return not patches.is_identical(patches.at(self.before, path), value)
 
     def _has_new(self, composed: Composed) -> bool:
         return any(self._is_new(path, default.value) for path, (_, default) in composed.sources.items())
-
-    def _adding(self, composed: Composed) -> list[str]:
-        """Returns the groups that give the device a value that it does not have yet."""
-        sources = composed.sources.items()
-        return [*dict.fromkeys(group for path, (group, it) in sources if self._is_new(path, it.value))]
-
-    def _without_new(self, offers: list[Offer], groups: Collection[str]) -> list[Offer]:
-        def known(defaults: Mapping[Path, Any]) -> dict[Path, Any]:
-            return {path: it for path, it in defaults.items() if not self._is_new(path, it.value)}
-
-        return [(group, known(defaults) if group in groups else defaults) for group, defaults in offers]
 
     def _objection(self, composed: Composed) -> str:
         """Returns why settings with new defaults cannot be stored, or "" if they can."""
@@ -314,7 +342,7 @@ class Settings:
             if text := self._conditions.schema():
                 schema.check(text, composed.desired)
         except InvalidError as refusal:
-            return f"withheld: {refusal.message}"[:PROBLEM_CHARS_MAX]
+            return f"{WITHHELD}: {refusal.message}"[:PROBLEM_CHARS_MAX]
         return ""
 
     def check_schema(self, text: str) -> None:
@@ -436,6 +464,16 @@ def check_limits(desired: Json) -> None:
     if len(text := patches.encoded(desired)) > SMALL_CHARS:
         patches.within_size(text, "desired", "would have")
         patches.check_count(len(patches.fields(desired)), "desired", "would have")
+
+
+def _groups_beyond(composed: Composed, desired: Json) -> list[str]:
+    """Returns the groups that give a value which `desired` lacks, with the winner first."""
+    groups = (
+        group
+        for path, (group, default) in composed.sources.items()
+        if not patches.is_identical(patches.at(desired, path), default.value)
+    )
+    return [*dict.fromkeys(groups)]
 
 
 def _digest_of(rules: Iterable[GroupRule]) -> int:

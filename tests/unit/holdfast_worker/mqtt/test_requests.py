@@ -7,8 +7,10 @@ import json
 from unittest.mock import Mock
 
 import pytest
+from holdfast._shared.documents.groups import GroupRule, Groups
 from holdfast._shared.jobs.records import Job
 from holdfast.devices import Devices
+from holdfast.devices._fake import FakeDevices
 from holdfast.errors import Reason, error
 from holdfast.testing import FakeClient
 from holdfast.v1.devices_pb2 import DevicesUpdateRequest
@@ -78,6 +80,18 @@ def test_the_delta_comes_before_the_answer_even_if_the_watch_is_behind(monkeypat
     async def scenario():
         async with FakeClient() as client:
             await client.devices.update("d", {"b": 1})
+            await report(client, recorder := Recorder())
+            assert recorder.events == ["delta", "documents", "accepted", "acknowledged"]
+
+    asyncio.run(scenario())
+
+
+def test_so_does_the_delta_of_the_defaults_that_a_first_report_brings(monkeypatch):
+    monkeypatch.setattr(actions, "NOTICE_S", 0)
+    monkeypatch.setattr(FakeDevices, "groups", Groups((GroupRule("all", values='{"b":1}'),), is_adopted=True))
+
+    async def scenario():
+        async with FakeClient() as client:
             await report(client, recorder := Recorder())
             assert recorder.events == ["delta", "documents", "accepted", "acknowledged"]
 

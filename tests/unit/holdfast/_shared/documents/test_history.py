@@ -1,6 +1,6 @@
 """Which rollout has changed a field."""
 
-from holdfast._shared.documents import history, marks
+from holdfast._shared.documents import history
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.edits import Edit
 from holdfast._shared.documents.settings import Conditions, Settings
@@ -23,7 +23,7 @@ def test_a_change_names_its_rollout_until_the_field_is_set_by_hand():
         lambda document: first.give(document, first.draft(document, Conditions()), 1),
         lambda document: second.give(document, second.draft(document, Conditions()), 1),
         by_hand(b=4),
-        lambda document: second.take_back(document, marks.find(document, second.id), 2, Conditions()),
+        lambda document: second.take_back(document, 2, Conditions()),
     )
     writes, value = [], b""
     for revision, step in enumerate(steps):

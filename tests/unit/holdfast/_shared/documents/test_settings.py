@@ -19,12 +19,10 @@ class Lamp:
     def __init__(self, run):
         self.run, self.keys, self.runs, self.point = run, Keys(lambda *_: None), {}, ""
 
-    def group(self, name, values, priority=0, **labels):
+    def group(self, name, values, priority=0, state=State.STANDING, **labels):
         groups = self.keys.groups
         rule = groups.by_name.get(name) or GroupRule(name, labels=labels_text(labels), priority=priority)
-        change = GroupChange(
-            groups.revision + 1, f"r{groups.revision + 1}", json.dumps(values), State.STANDING
-        )
+        change = GroupChange(groups.revision + 1, f"r{groups.revision + 1}", json.dumps(values), state)
         self.keys.group_store.groups = groups.edited([rule.with_change(change)])
 
     def require(self, **schema):
@@ -199,3 +197,79 @@ def test_a_reset_below_an_own_plain_value_is_refused(lamp):
     lamp.update(reset_paths=["net"])
 
     assert lamp.stored() == {"net": {"mtu": 1300}}
+
+
+@pytest.mark.parametrize("live", [False, True])
+def test_a_row_that_follows_an_empty_one_has_its_defaults_in_the_same_write(lamp, live):
+    lamp.row(1, {}, live=live)
+    lamp.require(required=["pin"])
+    lamp.group("all", {"pin": 1})
+
+    lamp.row(2, {"own": 1})
+
+    assert lamp.stored() == {"own": 1, "pin": 1}
+
+
+@pytest.mark.parametrize("schema", [{"maxProperties": 2}, {"required": ["serial"]}])
+def test_a_default_gets_its_new_value_although_another_is_withheld(lamp, schema):
+    lamp.group("all", {"psk": "old"})
+    lamp.update(desired={"own": 1})
+    lamp.require(**schema)
+
+    lamp.group("all", {"psk": "new", "more": 1})
+
+    assert lamp.sync() == {"own": 1, "psk": "new"}
+    assert lamp.problems().keys() == {"/more"}
+
+
+@pytest.mark.parametrize("required", [[], ["psk"]])
+def test_a_new_value_that_breaks_the_schema_is_withheld_and_the_old_one_goes(lamp, required):
+    lamp.require(properties={"psk": {"type": "string"}}, required=required)
+    lamp.group("all", {"psk": "old"})
+    lamp.update(desired={"own": 1})
+
+    lamp.group("all", {"psk": 5})
+
+    assert (lamp.sync(), lamp.problems().keys()) == ({"own": 1}, {"/psk"})
+
+
+def test_a_report_that_brings_a_default_returns_the_revision_of_the_report(lamp):
+    lamp.update(reported={"up": 1})
+    lamp.group("all", {"a": 1})
+
+    revision = lamp.update(reported={"up": 1}).revision
+
+    assert lamp.stored() == {"a": 1}
+    lamp.update(reported={"up": 2}, if_revision=revision)
+
+
+CLEARING = [{"desired": {"pin": None, "tz": None}}, {"desired": {}, "replace_paths": ["desired"]}]
+
+
+@pytest.mark.parametrize("clearing", CLEARING)
+def test_firmware_that_clears_desired_keeps_its_fallbacks_and_the_defaults_that_it_has_not_seen(
+    lamp, clearing
+):
+    lamp.sync(pin="factory")
+    lamp.group("acme", {"pin": 1}, customer="acme")
+    lamp.update(labels={"customer": "acme"})
+    lamp.group("all", {"tz": "UTC"})
+
+    lamp.update(**clearing, reported={"pin": 1}, from_device=True)
+    lamp.update(labels={"customer": "birch"})
+
+    assert lamp.stored() == {"pin": "factory", "tz": "UTC"}
+
+
+@pytest.mark.parametrize("state", [State.TRYING, State.ABORTED, State.UNDONE])
+def test_values_of_an_unknown_group_outlast_a_trial_of_that_name_but_not_a_move(lamp, state):
+    lamp.group("acme", {"pin": 1}, customer="acme")
+    lamp.update(labels={"customer": "acme"})
+    lamp.keys.group_store.groups = Groups(is_adopted=True)
+    lamp.sync()
+
+    lamp.group("acme", {"pin": 2}, state=state, customer="acme")
+    assert lamp.sync() == {"pin": 1}
+
+    lamp.update(labels={"customer": "birch"})
+    assert lamp.stored() == {}
