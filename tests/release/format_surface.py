@@ -19,6 +19,20 @@ ADDED: Final[dict[str, int]] = {
     "placement entries kind 17": 9,
     "placement entries kind 18": 9,
     "enums holdfast.v1.GroupRule.Change.State": 9,
+    "messages holdfast.v1.DeviceRecord inheritance": 9,
+    "messages holdfast.v1.DeviceRecord.Inheritance": 9,
+    "messages holdfast.v1.DeviceRecord.Mark group": 9,
+    "messages holdfast.v1.DeviceSelection default_problems": 9,
+    "messages holdfast.v1.OldMark": 9,
+    "messages holdfast.v1.RolloutPlan group": 9,
+    "messages holdfast.v1.RolloutPlan priority": 9,
+    "messages holdfast_node.v1.RecoveryStep groups_of": 9,
+    "messages holdfast_node.v1.RecoverySurvey groups": 9,
+    "messages holdfast_node.v1.RecoverySurvey groups_revisions": 9,
+    "messages holdfast_node.v1.RecoverySurvey.GroupsRevisionsEntry": 9,
+    "messages holdfast_node.v1.RolloutSearch groups_revision": 9,
+    "messages holdfast_node.v1.RolloutSearch has_stood": 9,
+    "messages holdfast_node.v1.RolloutSearch rule": 9,
     "messages holdfast.v1.GroupRule": 9,
     "messages holdfast.v1.GroupRule.Change": 9,
     "messages holdfast.v1.GroupRules": 9,
@@ -79,7 +93,14 @@ release is recorded.
 """
 
 OF_STANDING_ROLLOUTS: Final = {
-    "holdfast.v1.DeviceRecord.Mark": ("covered", "knows_unsets", "owed_ms", "unproven", "is_suspect", "labels"),
+    "holdfast.v1.DeviceRecord.Mark": (
+        "covered",
+        "knows_unsets",
+        "owed_ms",
+        "unproven",
+        "is_suspect",
+        "labels",
+    ),
     "holdfast_node.v1.RolloutSearch": ("has_no_older_rivals",),
     "holdfast_node.v1.RolloutTally": ("due_ms",),
 }
@@ -172,7 +193,9 @@ def _dispensable(then: Described) -> list[str]:
 
     paths = [f"messages {name}" for name in RETIRED]
     paths += [f"messages {message} {name}" for message, name in retired_fields(then)]
-    paths += [f"messages {message} {name}" for message, names in OF_STANDING_ROLLOUTS.items() for name in names]
+    paths += [
+        f"messages {message} {name}" for message, names in OF_STANDING_ROLLOUTS.items() for name in names
+    ]
     paths += [f"levels {name}" for name, level in then["levels"].items() if level <= LEVEL_MIN]
     return paths + [f"features {level}" for level in range(LEVEL_MIN + 1)]
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import aclosing
 
 from holdfast._shared.device_rules import DeviceRules
+from holdfast._shared.documents import gate
 from holdfast._shared.documents.groups import Groups, GroupStore
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.store import Store
@@ -61,6 +62,8 @@ class Methods:
     async def start(self, request: pb.RolloutsStartRequest) -> pb.RolloutsStartResponse:
         plans.check_start(request)
         _check_is_standing(request.plan, self._store.rules, self._store.namespace)
+        if request.plan.selection.default_problems and not self._store.groups.is_adopted:
+            raise gate.not_finalized(self._store.namespace)  # 0.7.0 would select all devices
         order = OneRollout(request, self._store.now_ms, self._host.home())
         started = await Starter(self._store, self._records, self._standing, self._host).start(order)
         (record,) = started.records

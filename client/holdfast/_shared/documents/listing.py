@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, Final
 
+from holdfast._shared.documents import gate
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.exporting import line_of_stored
 from holdfast._shared.documents.search import Search, Tally
@@ -25,6 +26,8 @@ SEARCH_KEYS: Final = 400
 
 async def _search_of(store: Store, query: DeviceSearch) -> Search:
     """Builds the search for a query, and fills in the query's `run` if it reads connections."""
+    if query.selection.default_problems and not store.groups.is_adopted:  # 0.7.0 would ignore it
+        raise gate.not_finalized(store.namespace)
     if not (search := Search(query)).reads_connections:
         return search
     query.run = await store.bridge_run()
