@@ -7,6 +7,7 @@ import pytest
 from holdfast._shared.device_rules import NO_RULES
 from holdfast._shared.documents import methods
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.groups import Groups
 from holdfast._shared.documents.home import home_of
 from holdfast._shared.documents.store import DELETED_PREFIX
 from holdfast._shared.revised import ending_with
@@ -20,7 +21,7 @@ class Place:
     """A namespace of one shard, as `methods.Store`. Each counts revisions from 1."""
 
     now_ms, age_ms, elapsed_ms, found_tombstone = 1000, 0, 0, False
-    namespace, rules = "fleet", NO_RULES
+    namespace, rules, groups = "fleet", NO_RULES, Groups(is_adopted=True)
 
     def __init__(self, name="fleet", drawn=0, incarnation=1):
         self.home = home_of(name, drawn, incarnation)

@@ -324,7 +324,7 @@ class DevicesService:
         """Returns access to a namespace's keys, for a call whose permissions have been checked."""
         space = self._core.namespaces.get(namespace)
         rules = space.device_rules if space else NO_RULES
-        groups = self._core.groups.of(namespace)
+        groups = self.groups_of(namespace)
         return ClusterStore(self._shared, namespace, call, self.home(namespace), rules, groups)
 
     def group_store(self, namespace: str, call: Call) -> ClusterGroupStore:
@@ -355,7 +355,7 @@ class DevicesService:
 
     def groups_of(self, namespace: str) -> Groups:
         """Returns the namespace's groups, as far as this node knows them."""
-        return self.own_store(namespace).groups
+        return self._core.groups.of(namespace)
 
     def mirror_of(self, namespace: str) -> Mirror:
         """Returns the namespace's mirror setting, as far as this node knows it."""

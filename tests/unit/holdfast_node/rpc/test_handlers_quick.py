@@ -14,6 +14,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import devices_pb2
 from holdfast.v1 import types_pb2 as types
 from holdfast_node.devices.service import DevicesService
+from holdfast_node.node.group_copies import GroupCopies
 from holdfast_node.requests.call import Call, Code, Metadata
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.rpc.cache.service import CacheService
@@ -103,7 +104,9 @@ def test_a_call_behind_others_for_its_device_keeps_its_deadline(tmp_path: Path, 
         node = Node(ENTRY, replica := Replica1())
         service = DevicesService(
             node.context,
-            SimpleNamespace(namespaces={}, metadata_listeners=set(), agent=SimpleNamespace()),
+            SimpleNamespace(
+                namespaces={}, metadata_listeners=set(), agent=SimpleNamespace(), groups=GroupCopies()
+            ),
             node.gateway,
             node.channels,
         )
