@@ -111,9 +111,21 @@ class Edit:
             return self._own_after_reset(document, settings)
         if document.record.row_deleted and patch and not self._from_device:
             document.set_row_deleted(False)
-        if settings.are_all_own and not document.record.marks:
+        if not document.record.marks and (settings.are_all_own or self._only_changes_own(settings, patch)):
             return None
         return self._own_after_patch(document, settings, patch, untried)
+
+    def _only_changes_own(self, settings: Settings, patch: Json) -> bool:
+        """Returns whether a patch just gives own fields other values, so that no default comes or goes."""
+        if self._replace or self._replaced or not settings.are_current:
+            return False
+        for path, value in patches.fields(patch).items():
+            present = patches.at(settings.before, path)
+            if value is None or present is None or dict in (type(value), type(present)):
+                return False
+            if path in settings.notes.inherited or path in settings.notes.fallbacks:
+                return False
+        return True
 
     def _own_after_patch(
         self, document: Document, settings: Settings, patch: Json, untried: list[Path]
