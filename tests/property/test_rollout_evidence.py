@@ -154,11 +154,14 @@ async def test_a_device_that_is_overwritten_before_it_fetches_is_replaced(world,
 
 
 @pytest.mark.parametrize(
-    ("plan", "write", "report"),
-    [({}, "row", "new"), (GROUP, "row", "new"), (GROUP, "move", "new"), (GROUP, "row", "old")],
+    ("plan", "write", "report", "reached"),
+    [({}, "row", "new", 2), (GROUP, "row", "new", 4), (GROUP, "move", "new", 4), (GROUP, "row", "old", 2)],
 )
 @in_world
-async def test_a_device_that_is_overwritten_after_its_fetch_advances_no_stage(world, plan, write, report):
+async def test_a_device_that_is_overwritten_after_its_fetch_advances_no_stage(
+    world, plan, write, report, reached
+):
+    """Only a group replaces it, and only if it has run the value."""
     await members(world)
     await world.start("it", {"fw": "new"}, canary_devices=2, **plan)
     await world.work("it", 1)
@@ -170,7 +173,7 @@ async def test_a_device_that_is_overwritten_after_its_fetch_advances_no_stage(wo
 
     found = await world.work("it", 5 * DEADLINE_S)
 
-    assert (found.stage, len(world.ever(fw="new"))) == (1, 2)
+    assert (found.stage, len(world.ever(fw="new"))) == (1, reached)
 
 
 @in_world
@@ -208,11 +211,12 @@ async def test_a_device_that_returns_to_its_group_keeps_its_place_in_the_canary(
     (name,) = world.ever(fw="new")
     await answer(world, [name], fw="new")
     await there_and_back(world, name)
+    await world.work("it", 1)
+    assert world.ever(fw="new") == {name}
+
     world.devices = [asyncio.create_task(world.live(name)) for name in world.history]
 
-    found = await world.work("it", 10 * SOAK_S)
-
-    assert ("only 0 of the 1 devices" in found.problem, world.ever(fw="new")) == (True, {name})
+    assert (await world.work("it", 10 * SOAK_S)).state == "standing"
 
 
 @in_world

@@ -22,6 +22,7 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast.v1.DeviceRecord inheritance": 9,
     "messages holdfast.v1.DeviceRecord.Inheritance": 9,
     "messages holdfast.v1.DeviceRecord.Mark group": 9,
+    "messages holdfast.v1.DeviceRecord.Mark has_run": 9,
     "messages holdfast.v1.DeviceSelection default_problems": 9,
     "messages holdfast.v1.OldMark": 9,
     "messages holdfast.v1.RolloutPlan group": 9,

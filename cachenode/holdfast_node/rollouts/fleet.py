@@ -7,7 +7,7 @@ from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.groups import State
 from holdfast._shared.documents.marks import Mark
 from holdfast._shared.documents.selection import DAMAGE
-from holdfast._shared.rollouts import ACTIVE, RANK_MAX, Action, Outcome
+from holdfast._shared.rollouts import ACTIVE, RANK_MAX, Action, Outcome, Vacancy
 from holdfast.errors import HoldfastError, InvalidError, Reason
 
 from holdfast_node.rollouts.candidates import draft_of_trial
@@ -123,12 +123,16 @@ class Fleet:
             return None
         return judgment if judgment.outcome in (Outcome.WAITING, Outcome.REFUSED) else None
 
-    def is_vacant(self, document: Document) -> bool:
-        """Returns whether a device holds a place in a stage, but has lost the change before it fetched it."""
+    def vacancy(self, document: Document) -> Vacancy | None:
+        """Returns why a device holds a place in a stage but not the change, if it does."""
         if (mark := self.mark_in(document)) is None or not mark.HasField("given_ms"):
-            return False
+            return None
         was_sent = mark.unchanged or mark.restored_ms or mark.HasField("fetched_ms")
-        return not (was_sent or marks.paths_of(mark))
+        if not (was_sent or marks.paths_of(mark)):
+            return Vacancy.VACANT
+        is_unharmed = (mark.has_run or mark.unchanged) and not (mark.trial.grave or mark.trial.signs_ms)
+        judgment = self._judge(document, mark) if mark.group and is_unharmed else None
+        return Vacancy.SPENT if judgment and judgment.outcome is Outcome.OVERRIDDEN else None
 
     def _draft(self, document: Document) -> Draft:
         if self.change.plan.standing:
@@ -163,7 +167,7 @@ class Fleet:
         )
 
     def _refill(self, document: Document, mark: Mark, step: int) -> bool:
-        if not self.is_vacant(document):
+        if not self.vacancy(document):
             return False
         mark.step = step
         mark.ClearField("given_ms")
@@ -182,5 +186,5 @@ class Fleet:
 
 
 def _is_served(mark: Mark) -> bool:
-    """A member that has lost a candidate unseen may try it later, since no value of its own is at stake."""
+    """A member that has lost a candidate and its place may try it later, as no own value is at stake."""
     return not mark.withdrawn and (not mark.group or mark.HasField("given_ms") or bool(marks.paths_of(mark)))

@@ -89,8 +89,9 @@ class Survey:
                 return self._prospect(document)
             if search.HasField("rank_max"):
                 return fleet.candidate(document, search.rank_max)
-            if Vacancy.VACANT in self._wanted and fleet.is_vacant(document):
-                return Judgment(Vacancy.VACANT)
+            vacancy = fleet.vacancy(document) if Vacancy.VACANT in self._wanted else None
+            if vacancy and vacancy in self._wanted:
+                return Judgment(vacancy)
             return fleet.judgment(document)
         except HoldfastError:
             raise

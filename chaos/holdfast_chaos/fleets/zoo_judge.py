@@ -60,7 +60,6 @@ class Observed:
         reports: For each device, its last accepted report and the value in its document.
         refusals: The rejected requests that AWS would have accepted.
         reason: Why the rollout aborted on its own, if it did.
-        problem: Why the rollout of an obedient group was stuck when the operator gave up, if it said so.
         overwritten: How often the backend has written a device that had got the value.
     """
 
@@ -73,7 +72,6 @@ class Observed:
     refusals: dict[str, str] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
     reason: str = ""
-    problem: str = ""
     overwritten: int = 0
 
     def is_calm(self, since: float, until: float) -> bool:
@@ -216,9 +214,7 @@ def _of_the_obedient(seen: Observed) -> Iterator[Finding]:
 
 def _of_the_obedient_group(seen: Observed) -> Iterator[Finding]:
     if not (standing := [each for each in seen.looks if each.state == "standing"]):
-        # An overwritten device keeps its place, so the backend can leave a stage without enough answers.
-        if not (seen.overwritten and "devices that were given the change have answered" in seen.problem):
-            yield Finding("progress", f"it was never standing. {seen.reason or seen.problem}", "standing")
+        yield Finding("progress", f"it was never standing. {seen.reason}", "standing")
         return
     for name, truth in standing[-1].devices.items():
         if truth.runs != seen.plan.value:

@@ -255,10 +255,7 @@ class _Seed:
             has_ended.set()
         self.seen.overwritten = self._service.count
         if self._plan.has_writes and self._plan.purpose == "obedient":
-            status = await patiently(partial(self._rollouts.get, self._name))
-            self.seen.problem = status.problem or ""
-            if status.stands:
-                await self._await_defaults()
+            await self._await_defaults()
 
     async def _await_defaults(self) -> None:
         """Sends the rows again now and then, because firmware that clears `desired` may unset a default."""

@@ -678,7 +678,9 @@ type DeviceRecord_Mark struct {
 	// The device has answered a value with one of its own, whoever has decided the field since.
 	HasRefused bool `protobuf:"varint,20,opt,name=has_refused,json=hasRefused,proto3" json:"has_refused,omitempty"`
 	// Level 9. The group whose values the rollout changes. The mark is then a trial record, and has no predecessors.
-	Group         string `protobuf:"bytes,23,opt,name=group,proto3" json:"group,omitempty"`
+	Group string `protobuf:"bytes,23,opt,name=group,proto3" json:"group,omitempty"`
+	// With `group`: the device has reported the candidate's values since it fetched them.
+	HasRun        bool `protobuf:"varint,24,opt,name=has_run,json=hasRun,proto3" json:"has_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -830,6 +832,13 @@ func (x *DeviceRecord_Mark) GetGroup() string {
 		return x.Group
 	}
 	return ""
+}
+
+func (x *DeviceRecord_Mark) GetHasRun() bool {
+	if x != nil {
+		return x.HasRun
+	}
+	return false
 }
 
 // What an MQTT bridge has seen of a device since it was sent the values of a mark. See crash_signals.py.
@@ -1265,7 +1274,7 @@ var File_holdfast_v1_device_record_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
-	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xaa\x17\n" +
+	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xc3\x17\n" +
 	"\fDeviceRecord\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x1e\n" +
@@ -1315,7 +1324,7 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\atime_ms\x18\x04 \x01(\x12R\x06timeMs\x12\x18\n" +
 	"\acreated\x18\x05 \x01(\bR\acreated\x12\x18\n" +
 	"\aversion\x18\x06 \x01(\rR\aversion\x12\x18\n" +
-	"\aoutcome\x18\a \x01(\rR\aoutcome\x1a\xa2\x04\n" +
+	"\aoutcome\x18\a \x01(\rR\aoutcome\x1a\xbb\x04\n" +
 	"\x04Mark\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -1337,7 +1346,8 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\x05trial\x18\x0f \x01(\v2\x1f.holdfast.v1.DeviceRecord.TrialR\x05trial\x12\x1f\n" +
 	"\vhas_refused\x18\x14 \x01(\bR\n" +
 	"hasRefused\x12\x14\n" +
-	"\x05group\x18\x17 \x01(\tR\x05groupB\v\n" +
+	"\x05group\x18\x17 \x01(\tR\x05group\x12\x17\n" +
+	"\ahas_run\x18\x18 \x01(\bR\x06hasRunB\v\n" +
 	"\t_given_msB\r\n" +
 	"\v_fetched_msJ\x04\b\x10\x10\x14J\x04\b\x15\x10\x16J\x04\b\x16\x10\x17\x1a\xed\x01\n" +
 	"\x05Trial\x12\x17\n" +

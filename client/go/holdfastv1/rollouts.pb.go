@@ -459,6 +459,7 @@ type RolloutDevice struct {
 	// kept        it may still run a value that was deleted, or that was taken back more than the deadline ago
 	// One more is only for workers that ask for it:
 	// vacant      it holds a place in a stage, but has lost the change before it fetched it
+	// spent       it holds a place in a stage, but has lost a group's candidate after running it without harm
 	Outcome string `protobuf:"bytes,2,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	// Human-readable: why the device is not good.
 	Detail string `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`

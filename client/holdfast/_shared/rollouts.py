@@ -34,7 +34,7 @@ class Goal(StrEnum):
 class Action(StrEnum):
     """What a rollout step does to a device.
 
-    WITHDRAW is UNDO for what a device may have missed. REFILL frees the place of a VACANT device. REWRITE
+    WITHDRAW is UNDO for what a device may have missed. REFILL frees the place of a `Vacancy`. REWRITE
     stores the settings that the device's groups give it now.
     """
 
@@ -69,16 +69,17 @@ class Outcome(StrEnum):
 
 
 class Vacancy(StrEnum):
-    """The outcome that only workers ask for: a device holds a place in a stage, but not the change."""
+    """The outcomes that only workers ask for: a device holds a place in a stage, but not the change."""
 
     VACANT = "vacant"
+    SPENT = "spent"
 
 
 GOOD, BAD, UNKNOWN = "good", "bad", "unknown"
 VERDICTS: Final = (GOOD, BAD, UNKNOWN, Outcome.WAITING.value, Outcome.OVERRIDDEN.value)
 """All verdicts that users see. The last two are for devices that are not judged."""
-OUTCOMES_ASKED: Final = frozenset((*VERDICTS, *Outcome, *Vacancy, "left", "spent"))
-"""What a survey may ask for. No device has the last two, but the workers of 0.7.0 ask for them."""
+OUTCOMES_ASKED: Final = frozenset((*VERDICTS, *Outcome, *Vacancy, "left"))
+"""What a survey may ask for. No device has the last one, but the workers of 0.7.0 ask for it."""
 _ALWAYS: Final[dict[str, str]] = {"waiting": "waiting", "overridden": "overridden", "refused": BAD}
 _OF_CHANGE: Final = _ALWAYS | {"succeeded": GOOD, "unchanged": GOOD, "failed": BAD, "undone": "waiting"}
 _OF_UNDO: Final = _ALWAYS | {"undone": GOOD}

@@ -138,6 +138,7 @@ class DeviceRecord(_message.Message):
         TRIAL_FIELD_NUMBER: _builtins.int
         HAS_REFUSED_FIELD_NUMBER: _builtins.int
         GROUP_FIELD_NUMBER: _builtins.int
+        HAS_RUN_FIELD_NUMBER: _builtins.int
         id: _builtins.int
         """A hash of the job's id."""
         name: _builtins.str
@@ -167,6 +168,8 @@ class DeviceRecord(_message.Message):
         """The device has answered a value with one of its own, whoever has decided the field since."""
         group: _builtins.str
         """Level 9. The group whose values the rollout changes. The mark is then a trial record, and has no predecessors."""
+        has_run: _builtins.bool
+        """With `group`: the device has reported the candidate's values since it fetched them."""
         @_builtins.property
         def trial(self) -> Global___DeviceRecord.Trial:
             """The trial of the rollout's values or, after an undo, of the restored values. Absent in a mark that was stored
@@ -193,10 +196,11 @@ class DeviceRecord(_message.Message):
             trial: Global___DeviceRecord.Trial | None = ...,
             has_refused: _builtins.bool = ...,
             group: _builtins.str = ...,
+            has_run: _builtins.bool = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "fetched_ms", b"fetched_ms", "given_ms", b"given_ms", "trial", b"trial"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "answered", b"answered", "fallbacks", b"fallbacks", "fetched_ms", b"fetched_ms", "fields", b"fields", "given_ms", b"given_ms", "group", b"group", "has_refused", b"has_refused", "id", b"id", "listen_ms", b"listen_ms", "name", b"name", "restored", b"restored", "restored_ms", b"restored_ms", "standing", b"standing", "step", b"step", "trial", b"trial", "unchanged", b"unchanged", "withdrawn", b"withdrawn"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "answered", b"answered", "fallbacks", b"fallbacks", "fetched_ms", b"fetched_ms", "fields", b"fields", "given_ms", b"given_ms", "group", b"group", "has_refused", b"has_refused", "has_run", b"has_run", "id", b"id", "listen_ms", b"listen_ms", "name", b"name", "restored", b"restored", "restored_ms", b"restored_ms", "standing", b"standing", "step", b"step", "trial", b"trial", "unchanged", b"unchanged", "withdrawn", b"withdrawn"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__fetched_ms: _TypeAlias = _typing.Literal["fetched_ms"]  # noqa: Y015
         _WhichOneofArgType__fetched_ms: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms"]  # noqa: Y015

@@ -275,6 +275,7 @@ class RolloutDevice(_message.Message):
     kept        it may still run a value that was deleted, or that was taken back more than the deadline ago
     One more is only for workers that ask for it:
     vacant      it holds a place in a stage, but has lost the change before it fetched it
+    spent       it holds a place in a stage, but has lost a group's candidate after running it without harm
     """
     detail: _builtins.str
     """Human-readable: why the device is not good."""

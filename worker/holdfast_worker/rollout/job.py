@@ -159,6 +159,8 @@ class Rollout:
         state = self._state
         # A member that has lost a group's change may want it again, so it gives up its place in any stage.
         actions = _REFILL if self._plan.standing or state.limit < self._settings.total else {}
+        if self._plan.standing and state.problem:  # a group must get its defaults in the end
+            actions = dict.fromkeys(Vacancy, Action.REFILL)
         tally = await self._count(rest_factor, actions, only_marked=True)
         if tally.stands:  # the job's state is older than the rule, as after a restore
             state.passed, state.problem = True, ""

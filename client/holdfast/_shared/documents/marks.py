@@ -19,7 +19,7 @@ from collections.abc import Collection
 from typing import Any, Final, NamedTuple, Protocol
 
 from holdfast._shared.documents import patches
-from holdfast._shared.documents.groups import Groups
+from holdfast._shared.documents.groups import Groups, State
 from holdfast._shared.documents.patches import Json, Path
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
@@ -295,11 +295,24 @@ def record_contact(document: Marked, *, is_sync: bool, reported: str = "", is_cu
         if _is_reported(record, mark):  # so it has fetched the values in a way that no node has seen
             mark.fetched_ms = age_ms
     for mark in record.marks[:]:
+        if reported and mark.group and not mark.has_run and _runs_candidate(document, mark):
+            mark.has_run = must_write = True
         since_ms = max(mark.fetched_ms, mark.trial.received_ms, mark.trial.calm_ms)
         is_listening = mark.listen_ms and age_ms < since_ms + mark.listen_ms
         if mark.HasField("fetched_ms") and (not mark.answered or is_listening):
             mark.answered = must_write = True
     return (is_sync and record_fetch(document)) or must_write
+
+
+def _runs_candidate(document: Marked, mark: Mark) -> bool:
+    """Returns whether the device reports what it has fetched of a candidate, even if it has lost it since."""
+    rule = document.groups.by_change.get(mark.id)
+    change = rule and rule.find(mark.id)
+    if not (rule and change and change.state is State.TRYING and mark.HasField("fetched_ms")):
+        return False
+    values, reported = rule.fields_of(change), values_of(document.record.reported)
+    given = [each.path for each in fields_of(mark) if values.get(each.path) is not None]
+    return bool(given) and all(patches.agrees(values[path], patches.at(reported, path)) for path in given)
 
 
 def _is_reported(record: DeviceRecord, mark: Mark) -> bool:

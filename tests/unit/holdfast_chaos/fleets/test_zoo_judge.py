@@ -27,11 +27,6 @@ def rules(*looks, purpose="good", canary=1, harm="", is_away=False, shows_log=Tr
 DONE, UNDONE = look("done", "succeeded", HAS_IT), look("undone", "undone", IS_BACK)
 FIRST, GROWN = look("running", "trying", HAS_IT), look("running", "trying", HAS_IT, stage=2)
 ABORTED_UNSEEN, KEPT = look("aborted", "failed", UNTOUCHED), look("undone", "kept", HAS_IT, kept=1)
-TOO_FEW = "only 0 of the 1 devices that were given the change have answered"
-
-
-def test_a_group_may_wait_if_it_says_that_its_overwritten_stage_lacks_answers():
-    assert not rules(FIRST, purpose="obedient", is_group=True, overwritten=1, problem=TOO_FEW)
 
 
 @pytest.mark.parametrize(
@@ -61,8 +56,6 @@ def test_a_group_may_wait_if_it_says_that_its_overwritten_stage_lacks_answers():
         ([UNDONE], {"purpose": "obedient"}, "progress"),
         ([DONE, KEPT], {"purpose": "obedient"}, "progress"),
         ([FIRST], {"purpose": "obedient", "is_group": True}, "progress"),
-        ([FIRST], {"purpose": "obedient", "is_group": True, "overwritten": 1}, "progress"),
-        ([FIRST], {"purpose": "obedient", "is_group": True, "problem": TOO_FEW}, "progress"),
         ([look("standing", "overridden", IS_BACK)], {"purpose": "obedient", "is_group": True}, "progress"),
         ([look("standing", "overridden", IS_BACK)], {"purpose": "bad", "is_group": True}, "stage"),
         ([FIRST, look("standing", "trying", HAS_IT)], {"harm": "hangs", "is_group": True}, "growth"),
