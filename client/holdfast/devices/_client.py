@@ -390,7 +390,7 @@ class Devices:
         listing = Listing(ask, chosen, with_fields=flag(stamps, "stamps"))
         async for page in listing.pages():
             for document in page.documents:
-                yield device_of(document, page.age_ms)
+                yield device_of(document, page.age_ms, with_sources=stamps)
         listing.finish(on_doubt)
 
     async def count(

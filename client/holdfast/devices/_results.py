@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Self
 
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.section import Stamp
-from holdfast._shared.protocol.argument_types import invalid, text, wrong_type
+from holdfast._shared.protocol.argument_types import text, wrong_type
 
 
 class Section(dict[str, Any]):
@@ -142,7 +142,7 @@ class _Sourced(_Aged):
     defaults: Mapping[str, Default] = MappingProxyType({})
     unset: tuple[str, ...] = ()
     fallbacks: tuple[str, ...] = ()
-    _hides_sources: bool = False
+    _has_sources: bool = False
 
 
 @dataclass(frozen=True)
@@ -197,17 +197,11 @@ class Device(_Sourced):
         ```
 
         Args:
-            path: The path of one field, with or without a leading slash.
-
-        Raises:
-            InvalidError: The path names an object, whose fields may have different sources.
+            path: The path of one field, with or without a leading slash. An object that has fields is no
+                field itself, because they may have different sources.
         """
         pointer = "/" + text(path, "path").removeprefix("/")
-        value = patches.at(dict(self.desired), patches.path_of(pointer))
-        if isinstance(value, dict) and value:
-            field = patches.where(next(iter(patches.fields(value, patches.path_of(pointer)))))
-            raise invalid("path", f"names an object: give one of its fields, such as {field}")
-        if value is not None and (self._hides_sources or not self.desired.stamps):
+        if not self._has_sources:
             return Source("unknown")
         if (default := self.defaults.get(pointer)) and default.applies:
             return Source("group", default.group)
@@ -215,7 +209,8 @@ class Device(_Sourced):
             return Source("fallback")
         if pointer in self.rollouts:
             return Source("rollout", self.rollouts[pointer])
-        if value is not None:
+        value = patches.at(dict(self.desired), patches.path_of(pointer))
+        if value is not None and not (isinstance(value, dict) and value):
             return Source("own")
         is_unset = any(f"{pointer}/".startswith(f"{each}/") for each in self.unset)
         return Source("unset") if is_unset else None
@@ -298,7 +293,7 @@ def desired_of(message: Any, age_ms: int) -> Desired:
     return desired
 
 
-def device_of(message: Any, age_ms: int) -> Device:
+def device_of(message: Any, age_ms: int, *, with_sources: bool = True) -> Device:
     desired, reported, labels = map(_section, (message.desired, message.reported, message.labels))
     device = Device(
         message.device,
@@ -314,6 +309,8 @@ def device_of(message: Any, age_ms: int) -> Device:
     if message.HasField("row_deleted"):
         object.__setattr__(device, "row_deleted", message.row_deleted)
     _add_sources(device, message)
+    if with_sources and message.HasField("labels"):  # the device itself gets neither labels nor sources
+        object.__setattr__(device, "_has_sources", True)
     if message.unfetched:
         object.__setattr__(device, "unfetched", True)
     if message.unconfirmed:
@@ -332,8 +329,6 @@ def _add_sources(device: Device, message: Any) -> None:
         object.__setattr__(device, "unset", tuple(message.unset))
     if message.fallbacks:
         object.__setattr__(device, "fallbacks", tuple(message.fallbacks))
-    if not message.HasField("labels"):  # the caller is the device itself
-        object.__setattr__(device, "_hides_sources", True)
 
 
 def _default(message: Any) -> Default:
