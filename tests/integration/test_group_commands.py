@@ -102,6 +102,21 @@ def test_a_standing_rollout_says_what_counts_without_a_worker(fleet, monkeypatch
     assert fleet.synced("lamp") == {}
 
 
+def test_a_file_that_the_groups_match_still_waits_for_the_members(fleet, monkeypatch):
+    fleet.client.devices.update("lamp", labels={"site": "oslo"})
+    fleet.apply([OSLO], "--canary 100%")
+    monkeypatch.setattr(waiting, "STUCK_S", 0)
+    assert "oslo-1 is stored, but makes no progress" in fleet.apply([OSLO], "--wait --timeout 1s", 4)
+
+    fleet.client.rollouts.start("bad", {"tz": "?"}, labels={"site": "oslo"}, standing=True)
+    fleet.client.rollouts.abort("bad")
+    assert "keep it until `holdfast rollout undo bad" in fleet.apply([OSLO])
+
+
+def test_a_file_that_has_a_path_as_a_name_is_warned_of(fleet):
+    assert "'net/mtu' is the name of one" in fleet.apply([ALL | {"values": {"net/mtu": 1}}], "--dry-run")
+
+
 def test_a_device_says_where_its_values_come_from_except_to_itself(fleet):
     devices, namespace = fleet.client.devices, fleet.client.namespace
     fleet.apply([ALL | {"values": {"tz": "UTC", "a": 1, "b": 1}}, OSLO])
@@ -113,7 +128,9 @@ def test_a_device_says_where_its_values_come_from_except_to_itself(fleet):
     lamp = devices.get("lamp")
     kinds = [lamp.source(path) for path in ("tz", "/a", "b", "gain", "absent")]
     assert kinds == [("group", "all"), ("own", None), ("unset", None), ("fallback", None), None]
-    assert [each.source("a").kind for each in devices.list()] == ["unknown"]
+    assert [each.source(path).kind for each in devices.list() for path in ("a", "b")] == ["unknown"] * 2
+    devices.update("nested", {"net": {"mtu": 1}, "none": {}})
+    assert [devices.get("nested").source(path) for path in ("net", "none")] == [None, ("own", None)]
     shown = fleet.text("device show lamp")
     assert re.search(r"own \(group all: 1\) .* unset \(group all: 1\) .* fallback .* group all$", shown)
 

@@ -376,6 +376,7 @@ async def test_a_file_takes_effect_in_one_edit_and_again_changes_nothing(world):
     [
         (group("oslo", {"pin": "text"}), "desired/pin"),
         (group("oslo", {"pin": None}), "values/pin"),
+        (group("oslo", {}), "values"),
         (group("site0", {"a": 1}), "name"),
         (group("twin", {"b": 1}, selection={"labels": {"site": "site0"}}), "selection"),
         (group("none", {"b": 1}, selection={}), "selection"),
@@ -442,6 +443,17 @@ async def test_a_file_that_is_being_staged_names_its_rollout_again_and_refuses_a
     assert [each.differences[0].rollout.name for each in (first, second)] == ["oslo-1"] * 2
     assert (await refusal(apply(world, group("oslo", {"pin": 1}), stages={}))).field == "overlap"
     assert (await refusal(world.groups("Delete", name="oslo"))).field == "overlap"
+
+
+@in_world
+async def test_a_file_is_not_called_unchanged_while_a_rollout_leads_away_from_it(world):
+    await apply(world, group("oslo", {"tz": "CET"}))
+    await oslo(world)
+    await apply(world, group("oslo", {"tz": "wrong"}), stages={})
+
+    problem = await refusal(apply(world, group("oslo", {"tz": "CET"}), stages={}))
+
+    assert "holdfast rollout abort oslo-2" in problem.message
 
 
 @in_world

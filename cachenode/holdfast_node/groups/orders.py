@@ -145,26 +145,23 @@ class Applying(_GroupOrder):
         return records
 
     def _patch(self, group: pb.DeviceGroup, rule: GroupRule | None) -> Json | None:
-        """Returns the change that a group needs, or None if it needs none."""
+        """Returns the change that a group needs once its running rollouts have passed, or else None."""
         values, namespace = self._values[group.name], self._store.namespace
         if rule is None or rule.is_deleted or rule.selection != key_of(group.selection):
-            return values if values or (rule and not rule.is_deleted) else None
-        patch, tried = patches.difference(rule.present_values, values), tried_changes(rule)
-        has_priority = group.priority == rule.present_priority
-        if has_priority and not patch:
-            return None
-        if rule.defaults and not values:
+            if not values:
+                raise invalid("values", f"of group {group.name} are empty: give it a value, or leave it out")
+            return values
+        tried = tried_changes(rule)
+        patch = patches.difference(after_passing(rule, tried).present_values, values)
+        differs = bool(patch) or group.priority != rule.present_priority
+        if tried and (differs or self._request.stages.canary_percent == 100):
+            raise is_being_tried(namespace, rule, tried[0], "a change")
+        if differs and not values:
             advice = f"to delete it, run `holdfast group delete {rule.name} -n {namespace}`"
             raise invalid("values", f"of group {rule.name} are empty: {advice}")
-        if not tried:
-            return patch
-        is_led_there = has_priority and not patches.difference(
-            after_passing(rule, tried).present_values, values
-        )
-        if not is_led_there or self._request.stages.canary_percent == 100:
-            raise is_being_tried(namespace, rule, tried[0], "a change")
-        self.under_way.append(rule)
-        return None
+        if tried:
+            self.under_way.append(rule)
+        return patch if differs else None
 
 
 class Deleting(_GroupOrder):

@@ -94,7 +94,7 @@ class Edit:
                 raise invalid(
                     "group",
                     f"group {known.name} has another selection, which cannot be changed: choose another name"
-                    f" (--group), or see `holdfast group show {known.name} -n {namespace}`",
+                    f" for the new group, or see `holdfast group show {known.name} -n {namespace}`",
                 )
             return known
         if all(value is None for value in patches.fields(patches.loads(plan.desired)).values()):

@@ -103,12 +103,11 @@ def checked_patch(
 
 
 def warn_of_fields(documents: Iterable[patches.Json]) -> None:
-    """Prints warnings about names in these settings that are likely mistakes."""
-    warnings = (
-        it for each in documents for path in patches.fields(each) for it in _field_warnings(path, each, {})
-    )
-    for warning in list(dict.fromkeys(warnings))[:WARNINGS_MAX]:
-        note(f"warning: {warning}")
+    """Warns of names in the settings of a file that look like paths, or like another tool's syntax."""
+    names = dict.fromkeys(name for each in documents for path in patches.fields(each) for name in path)
+    odd = [name for name in names if _OTHER_SYNTAX.search(name) or "/" in name or name[0] == "$"]
+    for name in odd[:WARNINGS_MAX]:
+        note(f"warning: {name!r} is the name of one field; a file has no paths, so nest objects instead")
 
 
 def _field_warnings(path: patches.Path, patch: patches.Json, current: patches.Json) -> Iterator[str]:

@@ -73,7 +73,9 @@ def show(options: Options, name: str, namespace: str) -> None:
 @click.option("--confirm", metavar="NAMESPACE", help="The namespace's name, to let --prune delete groups.")
 @stage_options
 @click.option(
-    "--wait", is_flag=True, help="Wait until all rollouts end. Exits with 1 if one was aborted or undone."
+    "--wait",
+    is_flag=True,
+    help="Wait until the groups' rollouts end, also earlier ones. Exits with 1 if the change is aborted.",
 )
 @dry_run_option
 @in_namespace

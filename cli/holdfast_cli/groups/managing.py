@@ -52,7 +52,22 @@ async def apply(
         differences = await client.groups.apply(groups, **settings)
         changed = {each.name for each in differences}
         unchanged = sum(each.name not in changed for each in groups)
-        await _follow(options, client, differences, unchanged, dry_run=settings["dry_run"], waits=waits)
+        dry_run = settings["dry_run"]
+        await _follow(options, client, differences, unchanged, dry_run=dry_run, waits=waits)
+        with waiting.after("the file is checked" if dry_run else "the groups are stored"):
+            await _follow_earlier(client, {each.name for each in groups}, waits=waits and not dry_run)
+
+
+async def _follow_earlier(client: Client, names: set[str], *, waits: bool) -> None:
+    """Deals with earlier rollouts, because of which members may differ from groups that match the file."""
+    groups = await client.groups.list()
+    showing.print_aborted(client.namespace, [each for each in groups if each.name in names])
+    if not waits:
+        return
+    others = {each.name for each in groups} - names
+    for rollout in await client.rollouts.list():
+        if rollout.plan["standing"] and rollout.plan["group"] not in others and not rollout.is_settled:
+            await waiting.until_settled(client, rollout.name)
 
 
 async def delete(options: Options, namespace: str, name: str, *, dry_run: bool, waits: bool) -> None:

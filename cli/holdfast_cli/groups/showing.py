@@ -73,6 +73,13 @@ def _candidate_text(namespace: str, candidate: Candidate) -> str:
     return f"{name}, which some members are trying: see `holdfast rollout status {name} -n {namespace}`"
 
 
+def print_aborted(namespace: str, groups: Sequence[Group]) -> None:
+    for group in groups:
+        for candidate in group.candidates:
+            if candidate.aborted:
+                note(f"warning: group {group.name} has the change {_candidate_text(namespace, candidate)}")
+
+
 def _print_values(group: Group) -> None:
     """Prints a row for each field, with a column for the values and one for each candidate."""
     columns = [patches.fields(each) for each in (group.values, *(it.patch for it in group.candidates))]
