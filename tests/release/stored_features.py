@@ -322,8 +322,8 @@ def _outcomes(client: holdfast.BlockingClient, name: str) -> Found:
 
 
 def with_groups(rollouts: Found) -> Found:
-    """Recorded rollouts as they are today: a group waits for nothing, and no device has `left`."""
-    group = {"state": "standing", "waits_for": "", "problem": "", "outcomes": {}}
+    """Recorded rollouts as they are today: a group stands also after a restore, and no device has `left`."""
+    group = {"state": "standing", "outcomes": {}}
     return {
         name: steady(rollout, ("left",)) | (group if name.endswith("-standing") else {})
         for name, rollout in rollouts.items()

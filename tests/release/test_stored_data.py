@@ -329,6 +329,9 @@ class TestRelease030(TestRelease020):
             client.devices.update("newcomer", labels={"group": "snapshot-standing"})
             assert client.devices.get_desired("newcomer") == {"level": 9}
             client.rollouts.undo("snapshot-standing")
+            for device in stored_features.devices_of("snapshot-standing"):
+                assert "level" not in client.devices.sync(device).patch
+                client.devices.sync(device, reported={"level": None})
             follow_rollout(client, "snapshot-standing", is_undone=True)
             assert levels(client, "snapshot-standing") == [None, None]
             client.rollouts.resume("tail-paused")
