@@ -16,6 +16,7 @@ from holdfast import HoldfastError, Reason, Step
 from holdfast._admin.clients import call_devices
 from holdfast._admin.jobs import Jobs
 from holdfast.changes import Change
+from holdfast.groups import Group
 from holdfast.patterns import BlockingCached, NotStoredError
 from holdfast.patterns._caching import caching
 from holdfast.v1.devices_pb2 import DevicesDeleteRequest
@@ -174,6 +175,36 @@ def test_a_device_changes_only_what_was_written_in_its_row(site: Site) -> None:
     asyncio.run(act())
     rows = [("emptied", None, 1), ("evicted", 2, 1), ("reported", 3, 1), ("synced", 1, 1)]
     assert site.sql("SELECT * FROM known ORDER BY name") == rows
+
+
+def test_a_row_has_only_the_own_values_of_a_member(site: Site) -> None:
+    """Only the table knows the 1s. Every member has the defaults 5."""
+    site.sql("CREATE TABLE members (name TEXT PRIMARY KEY, a INT, b INT)")
+    names = ["leaves", "pins", "resets", "stays"]
+    site.sql("INSERT INTO members VALUES " + ", ".join(f"('{name}', 1, 1)" for name in names))
+    site.run("namespace create members --eviction noevict")
+    site.run(
+        "write-behind create members -n members --devices --table members --column a=desired.a,b=desired.b"
+    )
+
+    with holdfast.connect_blocking(site.cluster.endpoints, namespace="members", timeout_s=60) as client:
+
+        def stored_after(name, *desired, **labels):
+            client.devices.update(name, *desired, **labels)
+            client.changes.wait(name)
+
+        client.groups.apply([Group("oslo", {"a": 5, "b": 5}, labels={"site": "oslo"})])
+        for name in (*names, "new"):
+            stored_after(name, labels={"site": "oslo"})
+        stored_after("leaves", labels={"site": "bergen"})
+        stored_after("pins", {"a": 5})
+        stored_after("resets", {"a": 5, "b": 2})
+        client.devices.reset("resets", "a")
+        client.changes.wait("resets")
+        assert client.devices.get_desired("resets") == {"a": 5, "b": 2}
+
+    rows = [("leaves", 1, 1), ("new", None, None), ("pins", 5, 1), ("resets", None, 2), ("stays", 1, 1)]
+    assert site.sql("SELECT * FROM members ORDER BY name") == rows
 
 
 def test_refused_writes_are_listed_tried_again_and_discarded(site):

@@ -81,7 +81,7 @@ class Keys:
     """`methods.Store`. written: gets the key and value of each write of a document."""
 
     may_read_all = True
-    searches_at_shards = found_tombstone = is_hashed = False
+    searches_at_shards = found_tombstone = is_hashed = lacks_groups = False
     elapsed_ms = age_ms = 0
     is_full = False
     namespace, home, rules = "fleet", Home(0), NO_RULES

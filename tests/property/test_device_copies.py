@@ -22,6 +22,7 @@ class Place:
 
     now_ms, age_ms, elapsed_ms, found_tombstone = 1000, 0, 0, False
     namespace, rules, groups = "fleet", NO_RULES, Groups(is_adopted=True)
+    lacks_groups = False
 
     def __init__(self, name="fleet", drawn=0, incarnation=1):
         self.home = home_of(name, drawn, incarnation)

@@ -11,10 +11,10 @@ from holdfast import HoldfastError, InvalidError
 from holdfast._shared.documents.groups import CHANGES_MAX
 from holdfast._shared.documents.patches import FIELDS_MAX
 from holdfast._shared.job_keys import PARTS, STATES
+from holdfast._shared.rollouts import START_MS
 from holdfast.errors import Reason
 from holdfast.v1 import cache_pb2
 from holdfast_node.rollouts.records import Records
-from holdfast_node.rollouts.standing import START_MS
 
 from tests.property.rollout_runs import World
 from tests.property.rollout_steps import answer, in_world, set_schema

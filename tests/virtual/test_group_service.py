@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections import Counter
+from contextlib import aclosing
 
+import holdfast
 import pytest
+from holdfast._admin.clients import call_devices
 from holdfast._shared.job_keys import JOBS_NAMESPACE, PARTS
 from holdfast.groups import Group
+from holdfast.v1 import backup_pb2
+from holdfast.v1.backup_pb2_grpc import BackupStub
+from holdfast.v1.devices_pb2 import DevicesGetRequest
 from holdfast_node.rollouts import survey, sweeps
 from holdfast_node.rollouts.records import Records
 
-from tests.virtual.scenarios import with_cluster
+from tests.virtual.scenarios import NOTED_S, nodes_of, paused, with_cluster
 from tests.virtual.world import until
 
 pytestmark = pytest.mark.slow
@@ -86,3 +93,53 @@ async def test_groups_that_start_at_once_do_not_start_over_for_each_other(cluste
     assert len(await client.groups.list()) == 40
     assert counts["document_in"] == 80
     assert counts["read"] <= 3 * 40
+
+
+@with_cluster()
+async def test_a_node_that_starts_without_the_placement_group_obeys_its_shards_groups(cluster):
+    await cluster.create("fleet", replicas=1, eviction="EVICTION_NOEVICT")
+    client, node = (
+        await cluster.client("fleet"),
+        cluster.nodes[nodes_of((await cluster.shards("fleet"))[0])[0]],
+    )
+    for name in ("fetches", "watches", "syncs"):
+        await client.devices.update(name, {"on": True})
+    await client.rollouts.start("all", {"tz": "CET"}, all_devices=True, standing=True, canary="100%")
+    await asyncio.sleep(NOTED_S)
+
+    with paused(*cluster.others(node.number)):
+        node.kill()
+        node.start()
+        await asyncio.sleep(5)
+        alone = await cluster.client("fleet", endpoints=node.spec.address)
+        wanted = {"on": True, "tz": "CET"}
+        assert (await alone.devices.sync("syncs")).patch == wanted
+        await alone.devices.update("new", {"on": True})
+        assert await alone.devices.get_desired("new") == wanted
+        fetched = await call_devices(alone, DevicesGetRequest(device="fetches", fetch=True))
+        assert json.loads(fetched.document.desired.json) == wanted
+        async with aclosing(alone.devices.watch("watches")) as changes:
+            assert (await anext(changes)).patch == wanted
+
+
+@with_cluster()
+async def test_groups_cannot_be_edited_during_a_restore(cluster):
+    client = await fleet_of(cluster, 2)
+    await client.rollouts.start("stands", {"pin": 1}, all_devices=True, standing=True, canary="100%")
+    await client.rollouts.start("tried", {"tz": "CET"}, all_devices=True, standing=True)
+    before, backup = await client.groups.list(), BackupStub(cluster.stubs(1).channel)
+    await backup.BeginRestore(backup_pb2.BeginRestoreRequest(id=1, namespaces=["fleet"]))
+
+    for edit in (
+        lambda: client.groups.apply([Group("site", {"a": 1}, prefix="site")], canary="100%"),
+        lambda: client.rollouts.undo("stands"),
+        lambda: client.rollouts.abort("tried"),
+    ):
+        with pytest.raises(holdfast.HoldfastError, match="restore"):
+            await edit()
+    await backup.EndRestore(backup_pb2.EndRestoreRequest(id=1, abort=True))
+
+    assert await client.groups.list() == before
+    assert [each.name for each in await client.rollouts.list()] == ["stands", "tried"]
+    await client.groups.apply([Group("site", {"a": 2}, prefix="site")], canary="100%")
+    assert (await client.devices.sync("site00-0")).patch["a"] == 2

@@ -90,6 +90,7 @@ class Holder:
         self._since_ms = now_ms()
         self._end_start: Callable[[], None] | None = None
         self._published: Status | None = None
+        self._has_status = False
         self._leaving, self._has_new_phase = asyncio.Event(), asyncio.Event()
 
     @property
@@ -124,6 +125,8 @@ class Holder:
         the job first. If one of its own tasks crashes, it ends the job and raises, so the job starts anew.
         """
         await self._sleep(after_s)
+        if self._leaving.is_set():
+            return
         await starting.acquire()
         self._end_start = starting.release
         try:
@@ -184,16 +187,15 @@ class Holder:
             await self._release()
             return False
         self._progress = status.progress if status else Progress()
+        self._has_status = status is not None
         return True
 
     async def _release(self) -> None:
         self._lease._keeper.cancel()
-        with contextlib.suppress(
-            HoldfastError
-        ):  # the lease expires, and the next holder finds the job's state
-            if self.phase:
-                await self._publish()
-            await self._client.txn([self._lease.fence], [Step.delete(LEASES + self.job.path)])
+        status = self._status()
+        steps = [self._put(status)] if self.phase and status != self._published else []
+        with contextlib.suppress(HoldfastError):  # the lease expires, and the next holder finds the state
+            await self._client.txn([self._lease.fence], [*steps, Step.delete(LEASES + self.job.path)])
 
     async def _save(self, state: dict[str, Any]) -> None:
         value = msgspec.json.encode(state)
@@ -297,25 +299,35 @@ class Holder:
         log.warning("job.%s job=%s problem=%r", phase, self.job.path, logged, exc_info=unexpected)
 
     async def _keep_publishing(self) -> None:
+        if self.phase == "starting" and not self._has_status:  # the lease alone says so
+            self._has_new_phase.clear()
+            await self._until_status_is_due()
         while True:
             self._has_new_phase.clear()
             with contextlib.suppress(HoldfastError):  # the worker logs when the cluster does not answer
                 await self._publish()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(PUBLISH_S):
-                    await self._has_new_phase.wait()
+            await self._until_status_is_due()
+
+    async def _until_status_is_due(self) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(PUBLISH_S):
+                await self._has_new_phase.wait()
 
     async def _publish(self) -> None:
         """Writes the job's status to the cluster if it has changed."""
-        status = Status(
+        if (status := self._status()) != self._published:
+            await self._client.txn([self._lease.fence], [self._put(status)])
+            self._published = status
+
+    def _status(self) -> Status:
+        return Status(
             phase=self.phase, generation=self.job.generation, worker=self._worker, since_ms=self._since_ms,
             updated_ms=0, problem=self.problem, progress=self.progress,
         )  # fmt: skip
-        if status == self._published:
-            return
+
+    def _put(self, status: Status) -> Step:
         value = msgspec.json.encode(msgspec.structs.replace(status, updated_ms=now_ms()), enc_hook=str)
-        await self._client.txn([self._lease.fence], [Step.put(STATUSES + self.job.path, value)])
-        self._published = status
+        return Step.put(STATUSES + self.job.path, value)
 
 
 def _cause(error: BaseException) -> BaseException:

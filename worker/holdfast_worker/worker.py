@@ -27,6 +27,8 @@ from holdfast._shared.jobs.kinds import KINDS
 from holdfast._shared.jobs.matching import obstacle, permits
 from holdfast._shared.jobs.records import Job, Worker
 from holdfast._shared.logged_errors import logged_error
+from holdfast._shared.rollouts import KIND as ROLLOUT
+from holdfast._shared.rollouts import START_MS, awaits_start
 
 from holdfast_worker.backoff import Backoff
 from holdfast_worker.config import Config, ConfigError
@@ -186,10 +188,12 @@ class WorkerProcess:
 
     def _follow(self, jobs: Jobs, entries: list[Entry]) -> None:
         """Releases the jobs that have changed, and tries to claim the jobs that are waiting."""
-        revisions = {entry.job.path: entry.revision for entry in entries}
+        by_path = {entry.job.path: entry for entry in entries}
         for path, holder in self.holders.items():
-            if revisions.get(path) != holder.revision:
+            if (stored := by_path.get(path)) is None or stored.revision != holder.revision:
                 holder.leave("it was paused, changed or deleted")
+            elif not holder.phase and stored.phase != "waiting" and stored.holder != self.name:
+                holder.leave("another worker has taken it")
             elif obstacle(holder.job, self._me) or self._destination(holder.job) != holder.destination:
                 holder.leave("its destination was changed")
         left_alone = {}
@@ -238,6 +242,8 @@ class WorkerProcess:
         after_s = min(YIELD_S * len(self.holders), YIELD_S_MAX)
         if (last := entry.latest) and (last.phase, last.worker) == ("retrying", self.name):
             after_s = FAILED_HERE_S
+        if entry.job.kind == ROLLOUT and awaits_start(entry.job.settings):
+            after_s = START_MS / 1000  # it would only disturb that call, unless the call has died
         after_s += self._backoff.delay_s(time.monotonic())
         self.holders[entry.job.path] = holder
         task = asyncio.create_task(self._hold(holder, after_s))

@@ -28,6 +28,7 @@ from msgspec.structs import replace
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
 from holdfast_node.devices.forwarding import forward_write
 from holdfast_node.devices.repeats import operation_of
+from holdfast_node.feature_levels import SAFE_DEFAULTS_LEVEL
 from holdfast_node.requests.call import Call, Step
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
@@ -92,6 +93,10 @@ class ClusterStore:
         self.groups = groups
         self._followed = b""
         self._origin: Origin | None = None  # The origin of the latest result for the followed key.
+
+    @property
+    def lacks_groups(self) -> bool:
+        return not self.groups.is_adopted and self._context.feature_level >= SAFE_DEFAULTS_LEVEL
 
     @property
     def is_hashed(self) -> bool:

@@ -23,7 +23,17 @@ from holdfast._shared.jobs.deletion import advising_if_full
 from holdfast._shared.jobs.entries import DEFINITION_BYTES_MAX, Entry, entry_of
 from holdfast._shared.jobs.records import Job, Status
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.rollouts import ACTIVE, ENDS, KIND, Goal, has_passed, mark_id, state_of, verdicts_of
+from holdfast._shared.rollouts import (
+    ACTIVE,
+    ENDS,
+    KIND,
+    START_BY,
+    Goal,
+    has_passed,
+    mark_id,
+    state_of,
+    verdicts_of,
+)
 from holdfast._shared.text import count_text, span_text
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import cache_pb2 as cache
@@ -43,8 +53,6 @@ OTHER_BYTES: Final = 1024
 """The approximate size of a job's status and keys."""
 AT_ONCE: Final = "stands_at_once"
 """The setting of a standing rollout that has no stages."""
-START_BY: Final = "start_by_ms"
-"""The setting of a standing rollout whose change is not known to be in its group's rule. See standing.py."""
 BATCH_BYTES: Final = TXN_BYTES_MAX // 2
 """The size after which a transaction takes no further job."""
 _NEW_FIELDS: Final = (

@@ -26,15 +26,13 @@ from typing import Final
 from holdfast._shared.documents import gate
 from holdfast._shared.documents.groups import GroupChange, GroupRule, Groups, GroupStore, State
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.rollouts import ENDS, Goal
+from holdfast._shared.rollouts import ENDS, START_BY, Goal
 from holdfast.errors import Reason, error
 
 from holdfast_node.rollouts.group_edit import DELETES, Edit
 from holdfast_node.rollouts.pacing import paced
-from holdfast_node.rollouts.records import START_BY, Record, Records
+from holdfast_node.rollouts.records import Record, Records
 
-START_MS: Final = 60_000
-"""How long a job waits for its change to reach the rules."""
 RETRY_AFTER_MS: Final = 500
 READ_BY_NAME_MAX: Final = 8
 """For more changes than these, `review` reads all jobs of the namespace."""

@@ -17,7 +17,7 @@ from holdfast._shared.documents.groups import Groups
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.rollouts import Outcome
+from holdfast._shared.rollouts import START_BY, START_MS, Outcome
 from holdfast.errors import InvalidError, Reason, error
 from holdfast.v1 import rollouts_pb2 as pb
 from msgspec.structs import replace
@@ -26,8 +26,8 @@ from holdfast_node.rollouts.change import Change
 from holdfast_node.rollouts.forecast import Forecast, run_forecasts
 from holdfast_node.rollouts.group_edit import Edit, check_staged
 from holdfast_node.rollouts.pacing import paced
-from holdfast_node.rollouts.records import AT_ONCE, START_BY, Jobs, Record, Records, decoded
-from holdfast_node.rollouts.standing import START_MS, Standing
+from holdfast_node.rollouts.records import AT_ONCE, Jobs, Record, Records, decoded
+from holdfast_node.rollouts.standing import Standing
 from holdfast_node.rollouts.surroundings import LookedUp
 from holdfast_node.rollouts.ties import Ties
 

@@ -16,6 +16,10 @@ DELETED: Final = "deleted"
 """The name of the count of devices that got the change, but whose documents no longer record it."""
 BATCH_MAX: Final = 250
 """The most devices in one step. Their names are kept in the job's state."""
+START_BY: Final = "start_by_ms"
+"""The setting of a standing rollout whose change is not known to be in its group's rule."""
+START_MS: Final = 60_000
+"""How long such a job waits for its change to reach the rules."""
 RANK_MAX: Final = 0xFFFF
 """The highest rank of a device whose response can show whether a change works.
 
@@ -108,6 +112,11 @@ def verdicts_of(counts: Mapping[str, int], state: str, kept_bad: int = 0) -> dic
     for outcome, count in counts.items():
         verdicts[verdict_of(outcome, state)] += count
     return verdicts | {BAD: verdicts[BAD] + kept_bad, UNKNOWN: verdicts[UNKNOWN] - kept_bad}
+
+
+def awaits_start(settings: Mapping[str, Any]) -> bool:
+    """Returns whether the call that has stored a rollout's job is going to change it again."""
+    return START_BY in settings and settings.get("goal") == Goal.RUN
 
 
 def has_passed(settings: Mapping[str, Any], saved: Mapping[str, Any]) -> bool:

@@ -61,7 +61,7 @@ class FakeDevices:
     may_read_all = True
     searches_at_shards = found_tombstone = is_hashed = False
     elapsed_ms = age_ms = 0
-    home, groups = Home(0), Groups(is_adopted=True)
+    home, groups, lacks_groups = Home(0), Groups(is_adopted=True), False
     namespace = "NAMESPACE"  # only for commands in messages, which no fake runs
 
     def __init__(self, backend: Any) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -59,7 +58,6 @@ async def create(tracker: Tracker, job: Job, request: Request) -> Entry:
     """
     client, jobs = tracker.client_for(job), tracker.jobs
     await _check(tracker, job, request, needs_choice=await _needs_choice(client, request))
-    await _warn_of_defaults(tracker, client, request.mapping)
     name = f"{KIND}.{job.name if len(KIND + job.name) < CONSUMER_NAME_MAX else job.id}"
     old = await _consumer(client, name)  # left by a lost job; it may still hold writes
     copies = old.copies if old else bool(request.copy)
@@ -90,19 +88,6 @@ async def create(tracker: Tracker, job: Job, request: Request) -> Entry:
                 await client.changes.drop(name, discard=True)
             raise ProcedureError(f"{await tracker.problem_of(entry)}. No job was created")
     return entry
-
-
-async def _warn_of_defaults(tracker: Tracker, client: Client, mapping: Mapping) -> None:
-    """Warns that the table will have the groups' values, which a row cannot mark as inherited."""
-    sources = mapping.sources or mapping.default_sources
-    if not mapping.devices or not any(each.path[:1] in ((), ("desired",)) for each in sources):
-        return
-    with suppress(HoldfastError):  # 0.7.0 has no groups
-        if await client.groups.list():
-            tracker.note(
-                "warning: the table also gets the defaults of groups. If you warm from it, they become the"
-                " devices' own values: refill from an export of the devices or a backup instead"
-            )
 
 
 async def _needs_choice(client: Client, request: Request) -> bool:

@@ -330,12 +330,21 @@ class Document(StoredDocument):
             self.record.unsent_revisions.append(self._revisions["desired"])
             del self.record.unsent_revisions[:-UNSENT_MAX]
 
+    @property
+    def records_intents(self) -> bool:
+        return self._home is not None and self._home.is_stored and not self._home.is_mirror
+
+    def record_written(self, paths: list[str]) -> None:
+        """Has write-behind store these paths again, even if their values are unchanged."""
+        if paths:
+            self.must_be_stored |= intents.record(self.record.intents, paths, has_changed=True)
+
     def record_intents(self, erased: Iterable[str], *, is_initial: bool = False) -> None:
         """Records for write-behind which paths this write erases. Call it after applying the patches.
 
         Set `is_initial` if the write requires that there are no settings yet.
         """
-        if self._home is None or not self._home.is_stored or self._home.is_mirror:
+        if not self.records_intents:
             self.record.ClearField("intents")  # they would have gaps
         elif is_initial:
             self.record.intents.initial_revision = 0

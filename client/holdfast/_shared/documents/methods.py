@@ -44,7 +44,7 @@ async def write(store: Store, request: Any) -> Any:
 async def _read_for_response(store: Store, request: pb.DevicesGetRequest) -> Document:
     """Reads a document, after its writer has stored a fetch, its defaults, or a copy's new version."""
     document = await read_document(store, request.device)
-    while not store.age_ms and _needs_writer(document, request):
+    while not store.age_ms and _needs_writer(store, document, request):
         options: Any = {"fetch": request.fetch, "unasked": request.unasked, "view": views.DESIRED}
         sent = (await store.write(pb.DevicesGetRequest(device=request.device, **options))).document.desired
         if sent.point == document.point("desired") and not document.has_leapt:
@@ -61,10 +61,13 @@ async def _read_for_response(store: Store, request: pb.DevicesGetRequest) -> Doc
     return document
 
 
-def _needs_writer(document: Document, request: pb.DevicesGetRequest) -> bool:
+def _needs_writer(store: Store, document: Document, request: pb.DevicesGetRequest) -> bool:
     """Only its shard is sure to know the latest groups, which a fetch must obey."""
-    has_groups = document.groups.live or document.record.HasField("inheritance")
-    return record_read(document, request) or bool(request.fetch and document.key_revision and has_groups)
+    if record_read(document, request):
+        return True
+    if not (request.fetch and document.key_revision):
+        return False
+    return bool(document.groups.live) or document.record.HasField("inheritance") or store.lacks_groups
 
 
 async def missed(

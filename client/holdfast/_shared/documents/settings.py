@@ -371,12 +371,25 @@ class Settings:
         """Stores settings, and returns whether they have changed. `options` are for `Document.patch`."""
         document = self._document
         unsent = trials.unsent(document) if document.record.marks else []
+        if document.groups.is_adopted and document.records_intents and not self._has_row:
+            document.record_written(self._hidden_writes(composition.composed))
         if document.groups.is_adopted and (composition.composed.sources or not self.are_all_own):
             self._note(composition, unsent)
         has_changed = document.patch("desired", composition.desired, replace=True, **options)
         if has_changed and unsent and self.lost.keys() <= set(unsent):
             document.record_unsent()
         return has_changed
+
+    def _hidden_writes(self, composed: Composed) -> list[str]:
+        """Returns the JSON Pointers of the own values that go, or that take the place of a default.
+
+        Write-behind stores only own values, and `desired` does not show these changes of them.
+        """
+        before = patches.fields(self.own)
+        after = patches.fields(composing.without(composed.desired, composed.sources))
+        gone = [path for path, value in before.items() if path not in after and value != {}]
+        taken = [path for path in after if path in self.notes.inherited]
+        return [patches.pointer(("desired", *path)) for path in (*gone, *taken)]
 
     def _note(self, composition: Composition, unsent: Collection[Path]) -> None:
         """Stores the notes and the trial records for new settings. `unsent` is from `trials.unsent`."""

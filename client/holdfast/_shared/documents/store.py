@@ -53,6 +53,10 @@ class Store(Protocol):
         """The namespace's groups, as far as they are known here."""
 
     @property
+    def lacks_groups(self) -> bool:
+        """Whether the shards may have groups although `groups` has none, as after a node's start."""
+
+    @property
     def is_hashed(self) -> bool:
         """Whether the namespace places its keys by their hashes."""
 

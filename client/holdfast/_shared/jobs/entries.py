@@ -91,7 +91,7 @@ def entries_in(items: Iterable[Any]) -> Iterator[Entry]:
     """Yields the jobs in a scan of the jobs namespace, decoding each one lazily.
 
     Each item needs a key, a value and a revision. Read the statuses after the leases, because a holder writes
-    its last status before it releases the lease.
+    its last status as it releases the lease.
     """
     by_key = {item.key.decode(errors="replace"): item for item in items}
     for key, item in by_key.items():
@@ -112,7 +112,7 @@ def entry_of(path: str, revision: int, definition: bytes, status: bytes | None, 
     return Entry(job, revision, decoded(status, Status), holder, flaw, definition)
 
 
-@lru_cache(maxsize=1024)
+@lru_cache(maxsize=4096)
 def _job_in(path: str, definition: bytes) -> tuple[Job, str]:
     """Returns a job and its flaw. It is cached, because workers keep reading all definitions."""
     namespace, _, name = path.partition("/")

@@ -1,16 +1,20 @@
 """Finds what was written to a device document, since only that may change its row.
 
 A document is not a copy of its row: it may know only some settings, and SQL may have changed the others.
+A row has only own values. A default would replace one that the document lacks, and come back as an own value.
 """
 
 from __future__ import annotations
 
+from collections.abc import Container
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
-from holdfast._shared.documents import patches
+from holdfast._shared.documents import composing, patches
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.inheritance import Inheritance
 from holdfast._shared.documents.patches import Json, Path
+from holdfast._shared.documents.selection import DAMAGE
 from holdfast._shared.revised import ending_with
 from holdfast.changes import Change
 from holdfast.errors import HoldfastError
@@ -81,10 +85,13 @@ def writes_of(change: Change, *, with_delta: bool) -> DeviceWrites:
     value = change.value or b""
     try:
         document = Document(change.key.decode(errors="replace"), value, _LATEST, 0)
-    except HoldfastError:
+        inherited = Inheritance.of(document.record).inherited
+    except (HoldfastError, *DAMAGE):
         raise Misfit("the value is not a device document") from None
     record, values = document.record, _values(document, with_delta)
-    fields, erased = _revisions(document)
+    if inherited:
+        values["desired"] = composing.without(values["desired"], inherited)
+    fields, erased = _revisions(document, inherited)
     always = {(name,) for name in values if name not in SECTIONS and values[name] is not None}
     if document.is_unknown("desired"):
         always.discard(("delta",))
@@ -93,7 +100,8 @@ def writes_of(change: Change, *, with_delta: bool) -> DeviceWrites:
     since = 0 if is_put else change.changed_at
     if is_put or not (since or record.intents.is_complete):  # any missing field may have been deleted
         known = (name for name in SECTIONS if getattr(record, name).json)
-        always |= {(name,) for name in known if not (has_row and name == "desired")}
+        keeps_settings = has_row or (inherited and not values["desired"])
+        always |= {(name,) for name in known if not (keeps_settings and name == "desired")}
 
     def patch_from(first: int) -> Patch:
         new = {path for path, revision in fields.items() if revision >= first}
@@ -122,17 +130,24 @@ def _values(document: Document, with_delta: bool) -> Json:
     return {"name": document.device} | times | {name: json_value(it.encode()) for name, it in texts.items()}
 
 
-def _revisions(document: Document) -> tuple[dict[Path, int], list[tuple[Path, int]]]:
+def _revisions(
+    document: Document, inherited: Container[Path]
+) -> tuple[dict[Path, int], list[tuple[Path, int]]]:
     """Returns the revision of each field in a device document, and of each deleted or replaced path.
 
-    Settings and labels that came from the table are left out.
+    Settings and labels that came from the table are left out. So are defaults, and their removals: where a
+    device has to do with groups, only its intents tell which own values are gone.
     """
     record, fields = document.record, list[tuple[Path, int]]()
     erased = [(patches.path_of(each.path), each.revision) for each in record.intents.erasures]
+    has_groups = record.HasField("inheritance") or any(mark.group for mark in record.marks)
     for name in SECTIONS:
         section = document.section(name)
-        fields += [((name, *path), stamp.revision) for path, stamp in section.stamps().items()]
-        erased += [((name, *path), revision) for path, revision in section.deletions().items()]
+        stamps, deletions = section.stamps(), section.deletions()
+        if name == "desired" and has_groups:
+            stamps, deletions = {at: it for at, it in stamps.items() if at not in inherited}, {}
+        fields += [((name, *path), stamp.revision) for path, stamp in stamps.items()]
+        erased += [((name, *path), revision) for path, revision in deletions.items()]
 
     def is_written(entry: tuple[Path, int]) -> bool:
         path, revision = entry
