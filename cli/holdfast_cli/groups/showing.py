@@ -159,6 +159,9 @@ def print_prospects(namespace: str, differences: Sequence[Difference], *, dry_ru
         note(f"the change of {count_text(staged, 'group')} counts once a worker has seen its stages pass")
     if running:
         note(running[0].problem or f"to follow the rollouts, run `holdfast rollout status -n {namespace}`")
+    elif refused := sum(each.rollout.counts["refused"] for each in differences):
+        advice = f"see `holdfast device list --default-problems -n {namespace}`"
+        note(f"some values are withheld from {count_text(refused, 'member')}: {advice}")
     elif differences and standing == len(differences):
         note("the documents of all members are up to date")
     deleted = [each for each in differences if each.after is None]

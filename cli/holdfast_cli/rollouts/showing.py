@@ -27,7 +27,9 @@ _DEVICE_COLUMNS: Columns[RolloutDevice] = {
 }
 
 
-def print_rollout(options: Options, rollout: Rollout, more: dict[str, Any] | None = None) -> None:
+def print_rollout(
+    options: Options, rollout: Rollout, more: dict[str, Any] | None = None, *, is_recounted: bool = False
+) -> None:
     """Prints a rollout as labelled lines, or as JSON with the additional fields in `more`."""
     if options.is_json:
         print_json(dataclasses.asdict(rollout) | (more or {}))
@@ -43,7 +45,7 @@ def print_rollout(options: Options, rollout: Rollout, more: dict[str, Any] | Non
         "reason": rollout.reason,
         "problem": rollout.problem,
         "waits for": not rollout.problem and rollout.waits_for,
-        "devices": _devices_text(rollout),
+        "devices": _devices_text(rollout, is_recounted=is_recounted),
         "stage": rollout.state in {"planned", "running", "paused"}
         and not rollout.stands
         and _stage_text(rollout),
@@ -71,10 +73,11 @@ def counts_text(rollout: Rollout) -> str:
     return ", ".join(f"{count} {verdict}" for verdict, count in rollout.verdicts.items() if count)
 
 
-def _devices_text(rollout: Rollout) -> str:
+def _devices_text(rollout: Rollout, *, is_recounted: bool) -> str:
     if not (total := sum(rollout.counts.values())):
         return "0"
-    return f"{total}{' at its end' if rollout.state in ENDS else ''}: {counts_text(rollout)}"
+    is_final = rollout.state in ENDS and not is_recounted
+    return f"{total}{' at its end' if is_final else ''}: {counts_text(rollout)}"
 
 
 def group_text(rollout: Rollout) -> str:
@@ -82,7 +85,9 @@ def group_text(rollout: Rollout) -> str:
     name, priority = rollout.plan["group"], rollout.plan["priority"]
     if not name:
         return ""
-    if rollout.state == "standing":
+    if rollout.state == "standing" and (refused := rollout.counts.get("refused")):
+        effect = f"is withheld from {count_text(refused, 'member')}, and has reached all others"
+    elif rollout.state == "standing":
         effect = "has reached the documents of all members"
     elif rollout.state == "planned":
         effect = "would count " + ("at once" if rollout.stands else "for all members after the last stage")
