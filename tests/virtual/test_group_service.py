@@ -131,9 +131,9 @@ async def test_groups_cannot_be_edited_during_a_restore(cluster):
     await backup.BeginRestore(backup_pb2.BeginRestoreRequest(id=1, namespaces=["fleet"]))
 
     for edit in (
-        lambda: client.groups.apply([Group("site", {"a": 1}, prefix="site")], canary="100%"),
-        lambda: client.rollouts.undo("stands"),
-        lambda: client.rollouts.abort("tried"),
+        lambda: client.groups.apply([Group("site", {"a": 1}, prefix="site")], canary="100%", timeout_s=3),
+        lambda: client.rollouts.undo("stands", timeout_s=3),
+        lambda: client.rollouts.abort("tried", timeout_s=3),
     ):
         with pytest.raises(holdfast.HoldfastError, match="restore"):
             await edit()
