@@ -227,7 +227,9 @@ def check_rollouts(client, load):
         load.wait_for_round()
         for name in names:
             rollouts.undo(name)
-        assert {rollouts.wait(name).state for name in names} == {"undone"}
+        assert {rollouts.wait(name).state for name in names if name != "bergen"} == {"undone"}
+    # Its undo has the soak time of an hour too.
+    eventually(lambda: rollouts.get("bergen").counts["reverting"] == 1, "the canary is taken back")
     load.wait_for_round()
     own = {"own": {"tz": "own"}, "stranger": {"tz": "own"}}
     assert stored(client) == {name: {} for name in (*SITES, *missed, "new")} | own
