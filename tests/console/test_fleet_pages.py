@@ -468,6 +468,8 @@ def test_a_group_is_added_changed_and_deleted_after_a_look_at_the_difference(pag
     press(page, "Abort")
     dialog.get_by_role("button", name="Abort").click()
     expect(page.locator(".page-title .badge")).to_have_text("aborted")
+    # Its undo may wait for a report, and the worker would go on reading while later tests count gets.
+    node.run("job delete fleet/hall-2 --confirm hall-2")
 
 
 def test_a_change_that_stands_shows_its_rewriting_and_has_no_abort(page, node):
