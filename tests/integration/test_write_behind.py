@@ -179,15 +179,13 @@ def test_a_device_changes_only_what_was_written_in_its_row(site: Site) -> None:
 
 def test_a_row_has_only_the_own_values_of_a_member(site: Site) -> None:
     """Only the table knows the 1s. Every member has the defaults 5."""
-    site.sql("CREATE TABLE members (name TEXT PRIMARY KEY, a INT, b INT)")
+    site.sql("CREATE TABLE heirs (name TEXT PRIMARY KEY, a INT, b INT)")
     names = ["leaves", "pins", "resets", "stays"]
-    site.sql("INSERT INTO members VALUES " + ", ".join(f"('{name}', 1, 1)" for name in names))
-    site.run("namespace create members --eviction noevict")
-    site.run(
-        "write-behind create members -n members --devices --table members --column a=desired.a,b=desired.b"
-    )
+    site.sql("INSERT INTO heirs VALUES " + ", ".join(f"('{name}', 1, 1)" for name in names))
+    site.run("namespace create heirs --eviction noevict")
+    site.run("write-behind create heirs -n heirs --devices --table heirs --column a=desired.a,b=desired.b")
 
-    with holdfast.connect_blocking(site.cluster.endpoints, namespace="members", timeout_s=60) as client:
+    with holdfast.connect_blocking(site.cluster.endpoints, namespace="heirs", timeout_s=60) as client:
 
         def stored_after(name, *desired, **labels):
             client.devices.update(name, *desired, **labels)
@@ -204,7 +202,7 @@ def test_a_row_has_only_the_own_values_of_a_member(site: Site) -> None:
         assert client.devices.get_desired("resets") == {"a": 5, "b": 2}
 
     rows = [("leaves", 1, 1), ("new", None, None), ("pins", 5, 1), ("resets", None, 2), ("stays", 1, 1)]
-    assert site.sql("SELECT * FROM members ORDER BY name") == rows
+    assert site.sql("SELECT * FROM heirs ORDER BY name") == rows
 
 
 def test_refused_writes_are_listed_tried_again_and_discarded(site):

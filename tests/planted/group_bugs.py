@@ -26,6 +26,6 @@ GROUP_BUGS = (
         "An abort leaves the candidate to the devices that have not fetched it.",
         _DESIGN,
         "A device of the canary syncs only after the abort.",
-        (Edit(f"{_DOCUMENTS}.trials", " or (change.state is State.ABORTED and marks.is_new(mark))", ""),),
+        (Edit(f"{_DOCUMENTS}.trials", "State.ABORTED and marks.is_new(mark))", "State.ABORTED and False)"),),
     ),
 )

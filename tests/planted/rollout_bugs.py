@@ -69,7 +69,7 @@ _IN_ANY_RUN = (
             Edit(
                 _FLEET,
                 "if not change.selects(document) or (mark is not None and _is_served(mark)):",
-                "if not change.selects(document):",
+                "if not change.selects(document):  # served or not",
             ),
         ),
     ),
@@ -137,7 +137,11 @@ _WITH_ROWS = (
                 "not rows.is_deleted(document.record)",
                 "rows is not document",
             ),
-            Edit(_SETTINGS, "live or rows.is_deleted(document.record) or", "live or"),
+            Edit(
+                _SETTINGS,
+                "record.row_deleted if self._has_row else rows.is_deleted(record)",
+                "record is rows",
+            ),
         ),
     ),
     Bug(
