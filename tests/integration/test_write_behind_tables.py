@@ -18,6 +18,7 @@ import sqlalchemy as sql
 from holdfast import EventKind
 from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.documents import methods
+from holdfast._shared.documents.groups import Groups
 from holdfast._shared.documents.home import Home
 from holdfast._shared.revised import ending_with
 from holdfast.changes import Change
@@ -294,6 +295,7 @@ class Device:
     now_ms, age_ms, elapsed_ms, found_tombstone = 1000, 0, 0, False
     namespace = "fleet"
     home, rules = Home(1, is_stored=True), DeviceRules(is_adopted=True)
+    groups, lacks_groups = Groups(is_adopted=True), False
 
     def __init__(self, database: Database) -> None:
         kind = "text" if database.is_sqlite else "jsonb"
