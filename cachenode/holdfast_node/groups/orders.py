@@ -124,7 +124,7 @@ class Applying(_GroupOrder):
 
     def _plan(self, **fields: object) -> RolloutPlan:
         plan = deepcopy(self._request.stages)
-        plan.MergeFrom(RolloutPlan(**fields))  # type: ignore[arg-type]
+        plan.MergeFrom(RolloutPlan(**fields))  # type: ignore[arg-type]  # the stub wants a type for each name
         return plan
 
     async def records(self, jobs: Jobs, groups: Groups, expected: Groups, /) -> list[Record]:
