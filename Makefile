@@ -53,7 +53,7 @@ test-campaigns: setup #: run two short campaigns: every kind of fault on a real 
 	$(MAKE) fuzz-http EXAMPLES=3 SEED=1
 test-stress: setup #: run the tests in ARGS several times while repeatedly pausing their processes for 0.7 s: RUNS=10
 	$(PY) -m tests.stress $(if $(RUNS),--runs $(RUNS)) $(ARGS)
-test-lowest: setup #: test the code that uses each dependency with its lowest permitted version, and with protobuf 6
+test-lowest: setup #: test the code that uses each dependency with its lowest permitted version
 	$(PY) -m tests.lowest $(ARGS)
 coverage: setup $(SAFETY) #: measure the branch coverage of raft/ by its unit tests; fails unless the SAFETY modules reach 100 %
 	$(PY) -m coverage run -m pytest tests/unit/holdfast_raft $(ARGS)

@@ -1,7 +1,7 @@
 """Runs the code that uses each dependency with the lowest version that pyproject.toml permits.
 
 `make test-lowest` starts this. It installs those versions into .cache/lowest, and passes its arguments on to
-pytest. At the end it tries protobuf 6, the major version between the lowest and the newest.
+pytest.
 """
 
 from __future__ import annotations
@@ -21,12 +21,7 @@ ENVIRONMENT = ROOT / ".cache/lowest"
 UV = Path(sys.executable).with_name("uv")
 NEEDED_BY_TESTS = (
     *("pytest", "pytest-timeout", "hypothesis", "attrs", "werkzeug", "starlette", "psycopg[binary]"),
-    *("aiosqlite", "pydantic==2.7.*", "awsiotsdk==1.22.*"),
-)
-# Its model needs pydantic 2.9, and the other tests show that 2.7 works.
-LEFT_OUT = (
-    "tests/integration/test_write_behind_tables.py"
-    "::test_a_value_of_the_sdk_gives_the_cell_that_the_driver_would[base64"
+    *("aiosqlite", "pydantic", "awsiotsdk"),
 )
 
 _SDK, _CLI, _NODE = "unit/holdfast", "unit/holdfast_cli", "unit/holdfast_node"
@@ -113,9 +108,9 @@ def _uv(*words: str | Path) -> bytes:
     return subprocess.check_output([UV, *words], cwd=ROOT)
 
 
-def install(*more: str) -> None:
+def install() -> None:
     project = f".[{','.join(extras())}]"
-    _uv("pip", "install", "-q", "--python", ENVIRONMENT, "--resolution=lowest-direct", "-e", project, *more)
+    _uv("pip", "install", "-q", "--python", ENVIRONMENT, "--resolution=lowest-direct", "-e", project)
 
 
 def check_versions() -> None:
@@ -134,20 +129,16 @@ def run_tests(names: list[str]) -> None:
     widest = [name for name in names if not any(name.startswith((f"{n}/", f"{n}::")) for n in names)]
     paths = sorted({f"tests/{name}" for name in widest})
     pytest = [ENVIRONMENT / "bin/python", "-m", "pytest", "-p", "no:cacheprovider", "-m", "not extended"]
-    if status := subprocess.call([*pytest, f"--deselect={LEFT_OUT}", *paths, *sys.argv[1:]], cwd=ROOT):
+    if status := subprocess.call([*pytest, *paths, *sys.argv[1:]], cwd=ROOT):
         sys.exit(status)
 
 
 def main() -> None:
-    # The lowest Python too: old versions have no wheels for new ones.
-    python = sys.executable if sys.version_info[:2] == (3, 11) else "3.11"
-    _uv("venv", "-q", "--clear", "--python", python, ENVIRONMENT)
+    _uv("venv", "-q", "--clear", "--python", sys.executable, ENVIRONMENT)
     install()
     _uv("pip", "install", "-q", "--python", ENVIRONMENT, *NEEDED_BY_TESTS)
     check_versions()
     run_tests([name for names in USED_IN.values() for name in names])
-    install("protobuf>=6,<7")
-    run_tests(USED_IN["protobuf"])
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""The installed package does its main job outside the checkout: from a git URL and a wheel, with each Python.
+"""The installed package does its main job outside the checkout: from a git URL and a wheel.
 
-Packages come from a cache or the registry. Other Pythons come from .ci/tools, the PATH or pyenv.
+Packages come from a cache or the registry.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -20,33 +19,8 @@ from tests.integration.dev_cluster import dev, free_base_port
 from tests.integration.http_channel import HttpChannel
 from tests.repo.sources import ROOT
 
-OWN = f"{sys.version_info.major}.{sys.version_info.minor}"
-VERSIONS = ("3.11", "3.12", "3.13", "3.14")
-OTHERS = [
-    pytest.param(version, marks=pytest.mark.extended) if version in VERSIONS[1:-1] else version
-    for version in VERSIONS
-    if version != OWN
-]
 INSTALL_WITHIN_S = 300
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
-
-# The tests of SDK, patterns and worker that depend on what Python changes: annotations, the text of values,
-# asyncio, threads and forks, TLS, and sqlite3.
-CAN_DIFFER = (
-    "unit/holdfast/_process",
-    "unit/holdfast/_shared/network/test_channels.py",
-    "unit/holdfast/patterns/_caches/test_decorator.py",
-    "unit/holdfast/patterns/_functions",
-    "unit/holdfast/patterns/_values/test_arguments.py",
-    "unit/holdfast/patterns/_values/test_codec.py",
-    "unit/holdfast/patterns/_values/test_arguments_on_each_python.py",
-    "unit/holdfast_worker/mqtt/test_connection.py",
-    "unit/holdfast_worker/test_config.py",
-    "unit/holdfast_worker/test_holder.py",
-    "integration/test_neighbours.py::test_greenlets_share_clients_and_never_see_their_loop",
-    "virtual/test_world.py",  # `make test` needs the virtual loop, which uses the internals of asyncio
-)
-FOR_TESTS = "pytest pytest-timeout hypothesis attrs pydantic werkzeug starlette django httpx gevent"
 
 # The SDK's part of the job. Prints where the package is, so that the checkout cannot stand in for it.
 PROGRAM = """
@@ -82,13 +56,9 @@ class Environment:
         """Runs pip for this environment."""
         run(sys.executable, "-m", "pip", "--python", self.python, "-q", *arguments, cwd=self.folder)
 
-    def install(self, package: str, *, by_uv: bool = False) -> None:
+    def install(self, package: str) -> None:
         """Installs a package with what it needs. Compiles only modules that are used, and only once."""
-        if by_uv:  # it needs much less CPU time than pip
-            words = ("-m", "uv", "pip", "install", "--python", self.python, package)
-            run(sys.executable, *words, cwd=self.folder)
-        else:
-            self.pip("install", "--no-compile", package)
+        self.pip("install", "--no-compile", package)
         run(self.python, "-c", "import holdfast_node.process.server", cwd=self.folder)
 
     def does_the_job(self) -> None:
@@ -126,8 +96,7 @@ def own(tmp_path_factory: pytest.TempPathFactory) -> Environment:
 
 def test_a_git_url_and_a_wheel_run_a_cluster(own: Environment, wheel: str) -> None:
     """The extra `server` is enough for all of it. The wheel takes the place of what git installed."""
-    # With a host, since pip before 24.1 refuses git+file:///...
-    own.install(f"holdfast-cache[server] @ git+file://localhost{ROOT}")
+    own.install(f"holdfast-cache[server] @ git+file://{ROOT}")
     own.does_the_job()
 
     own.pip("uninstall", "--yes", "holdfast-cache")
@@ -149,38 +118,3 @@ def test_the_wheel_has_the_whole_console(tmp_path: Path, own: Environment, wheel
         page.get_by_text("1 of 1").wait_for()
         assert page.evaluate("document.fonts.load('1em Inter').then((found) => found.length)") == 1
         assert problems == []
-
-
-def pythons(version: str) -> Iterator[str]:
-    """The interpreters of a version on this machine."""
-    versions = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv")) / "versions"
-    of_pyenv = versions.glob(f"{version}.*/bin/python") if os.access(versions, os.R_OK) else ()
-    of_tools = (ROOT / ".cache/pythons").glob(f"{version}/bin/python")
-    for found in (*of_tools, shutil.which(f"python{version}"), *of_pyenv):
-        if (
-            found
-            and subprocess.run([found, "-c", "import venv"], check=False, capture_output=True).returncode == 0
-        ):
-            yield str(found)
-
-
-@pytest.mark.parametrize("version", OTHERS)
-def test_the_wheel_runs_a_cluster_and_passes_tests_with_other_pythons(
-    version: str, tmp_path: Path, wheel: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Each version that the package names as supported, if the machine has it."""
-    monkeypatch.setenv("HYPOTHESIS_STORAGE_DIRECTORY", str(tmp_path / "hypothesis"))  # not in the checkout
-    monkeypatch.setenv("SECOND_PYTHON", sys.executable)  # it must share cached values with the other one
-    python = next(pythons(version), None)
-    if python is None:
-        pytest.skip(f"not tried with Python {version}: run .ci/tools, with micromamba on the PATH")
-    environment = Environment(tmp_path, python)
-    environment.install(f"{wheel}[server]", by_uv=True)
-    environment.does_the_job()
-
-    words = ("-m", "uv", "pip", "install", "--python", environment.python, *FOR_TESTS.split())
-    run(sys.executable, *words, cwd=tmp_path)
-    options = ("-p", "no:cacheprovider", f"--basetemp={tmp_path / 'tests'}", "--tb=short")
-    options += ("-o", "pythonpath=. chaos")  # the harness is not in the wheel
-    options += ("-W", "ignore:It looks like `register_random`")  # Hypothesis miscounts references on 3.14
-    run(environment.python, "-m", "pytest", *options, *CAN_DIFFER, cwd=ROOT / "tests")

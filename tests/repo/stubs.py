@@ -19,14 +19,7 @@ ROOT = Path(__file__).resolve().parents[2]
 OPENAPI = ROOT / "cachenode/holdfast_node/web/openapi.json"
 GO_STUBS = ROOT / "client/go/holdfastv1"
 HOMES = {"holdfast": "client", "holdfast_raft": "raft", "holdfast_node": "cachenode"}
-# Generated code runs on runtimes that are no older than its generator, and for Python on later major versions
-# too (protobuf.dev/support/cross-version-runtime-guarantee). So this is the generator of the lowest grpcio
-# and protobuf in pyproject.toml. It needs protobuf 5 and has no wheels for Python 3.13, so uv runs it apart.
-GENERATOR = ("--python", "3.11", "--with", "grpcio-tools==1.64.1")
-PROTOC = (
-    sys.executable, "-m", "uv", "run", "--quiet", "--isolated", "--no-project", *GENERATOR,
-    "python", "-m", "grpc_tools.protoc", f"-I{ROOT / 'proto'}",
-)  # fmt: skip
+PROTOC = (sys.executable, "-m", "grpc_tools.protoc", f"-I{ROOT / 'proto'}")
 
 
 def generate(target: Path) -> None:
@@ -64,7 +57,7 @@ def is_wanted(path: Path) -> bool:
     if "_pb2_grpc" not in path.name:
         return True
     base = path.with_name(path.name.split("_pb2_grpc")[0] + "_pb2_grpc.py")
-    return "def __init__(self, channel)" in base.read_text()
+    return "def __init__(self, channel" in base.read_text()
 
 
 def main() -> int:

@@ -5,10 +5,8 @@ import warnings
 
 from holdfast.v1 import access_pb2 as holdfast_dot_v1_dot_access__pb2
 
-GRPC_GENERATED_VERSION = '1.64.1'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
-EXPECTED_ERROR_RELEASE = '1.65.0'
-SCHEDULED_RELEASE_DATE = 'June 25, 2024'
 _version_not_supported = False
 
 try:
@@ -18,19 +16,16 @@ except ImportError:
     _version_not_supported = True
 
 if _version_not_supported:
-    warnings.warn(
+    raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in holdfast/v1/access_pb2_grpc.py depends on'
+        + ' but the generated code in holdfast/v1/access_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
-        + f' This warning will become an error in {EXPECTED_ERROR_RELEASE},'
-        + f' scheduled for release on {SCHEDULED_RELEASE_DATE}.',
-        RuntimeWarning
     )
 
 
-class AccessStub(object):
+class AccessStub:
     """Manages access control. You can call any node. Every method except WhoAmI needs the ADMIN permission on all
     namespaces. A change returns once all nodes have stored it, or after one second with a list of the nodes that have
     not.
@@ -134,7 +129,7 @@ class AccessStub(object):
                 _registered_method=True)
 
 
-class AccessServicer(object):
+class AccessServicer:
     """Manages access control. You can call any node. Every method except WhoAmI needs the ADMIN permission on all
     namespaces. A change returns once all nodes have stored it, or after one second with a list of the nodes that have
     not.
@@ -370,7 +365,7 @@ def add_AccessServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Access(object):
+class Access:
     """Manages access control. You can call any node. Every method except WhoAmI needs the ADMIN permission on all
     namespaces. A change returns once all nodes have stored it, or after one second with a list of the nodes that have
     not.

@@ -5,10 +5,8 @@ import warnings
 
 from holdfast.v1 import cache_pb2 as holdfast_dot_v1_dot_cache__pb2
 
-GRPC_GENERATED_VERSION = '1.64.1'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
-EXPECTED_ERROR_RELEASE = '1.65.0'
-SCHEDULED_RELEASE_DATE = 'June 25, 2024'
 _version_not_supported = False
 
 try:
@@ -18,19 +16,16 @@ except ImportError:
     _version_not_supported = True
 
 if _version_not_supported:
-    warnings.warn(
+    raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in holdfast/v1/cache_pb2_grpc.py depends on'
+        + ' but the generated code in holdfast/v1/cache_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
-        + f' This warning will become an error in {EXPECTED_ERROR_RELEASE},'
-        + f' scheduled for release on {SCHEDULED_RELEASE_DATE}.',
-        RuntimeWarning
     )
 
 
-class CacheStub(object):
+class CacheStub:
     """Reads and writes keys. You can call any node: it forwards the request to the right shard, and retries until the
     deadline of the call.
 
@@ -126,7 +121,7 @@ class CacheStub(object):
                 _registered_method=True)
 
 
-class CacheServicer(object):
+class CacheServicer:
     """Reads and writes keys. You can call any node: it forwards the request to the right shard, and retries until the
     deadline of the call.
 
@@ -353,7 +348,7 @@ def add_CacheServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Cache(object):
+class Cache:
     """Reads and writes keys. You can call any node: it forwards the request to the right shard, and retries until the
     deadline of the call.
 
@@ -772,7 +767,7 @@ class Cache(object):
             _registered_method=True)
 
 
-class WatchStub(object):
+class WatchStub:
     """Notifies clients of changes to keys.
     """
 
@@ -794,7 +789,7 @@ class WatchStub(object):
                 _registered_method=True)
 
 
-class WatchServicer(object):
+class WatchServicer:
     """Notifies clients of changes to keys.
     """
 
@@ -846,7 +841,7 @@ def add_WatchServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Watch(object):
+class Watch:
     """Notifies clients of changes to keys.
     """
 

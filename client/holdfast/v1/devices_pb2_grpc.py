@@ -5,10 +5,8 @@ import warnings
 
 from holdfast.v1 import devices_pb2 as holdfast_dot_v1_dot_devices__pb2
 
-GRPC_GENERATED_VERSION = '1.64.1'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
-EXPECTED_ERROR_RELEASE = '1.65.0'
-SCHEDULED_RELEASE_DATE = 'June 25, 2024'
 _version_not_supported = False
 
 try:
@@ -18,19 +16,16 @@ except ImportError:
     _version_not_supported = True
 
 if _version_not_supported:
-    warnings.warn(
+    raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in holdfast/v1/devices_pb2_grpc.py depends on'
+        + ' but the generated code in holdfast/v1/devices_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
-        + f' This warning will become an error in {EXPECTED_ERROR_RELEASE},'
-        + f' scheduled for release on {SCHEDULED_RELEASE_DATE}.',
-        RuntimeWarning
     )
 
 
-class DevicesStub(object):
+class DevicesStub:
     """Stores one JSON document per device. A document has three sections: the `desired` settings, the `reported` state, and
     `labels`, whose values are strings. Each section is a JSON object, sent as text, of at most 64 KiB, 1000 fields and
     32 levels of nesting. A field is a leaf of that object: any value other than a non-empty object. An array counts as
@@ -127,7 +122,7 @@ class DevicesStub(object):
                 _registered_method=True)
 
 
-class DevicesServicer(object):
+class DevicesServicer:
     """Stores one JSON document per device. A document has three sections: the `desired` settings, the `reported` state, and
     `labels`, whose values are strings. Each section is a JSON object, sent as text, of at most 64 KiB, 1000 fields and
     32 levels of nesting. A field is a leaf of that object: any value other than a non-empty object. An array counts as
@@ -329,7 +324,7 @@ def add_DevicesServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Devices(object):
+class Devices:
     """Stores one JSON document per device. A document has three sections: the `desired` settings, the `reported` state, and
     `labels`, whose values are strings. Each section is a JSON object, sent as text, of at most 64 KiB, 1000 fields and
     32 levels of nesting. A field is a leaf of that object: any value other than a non-empty object. An array counts as

@@ -5,10 +5,8 @@ import warnings
 
 from holdfast.v1 import groups_pb2 as holdfast_dot_v1_dot_groups__pb2
 
-GRPC_GENERATED_VERSION = '1.64.1'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
-EXPECTED_ERROR_RELEASE = '1.65.0'
-SCHEDULED_RELEASE_DATE = 'June 25, 2024'
 _version_not_supported = False
 
 try:
@@ -18,19 +16,16 @@ except ImportError:
     _version_not_supported = True
 
 if _version_not_supported:
-    warnings.warn(
+    raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in holdfast/v1/groups_pb2_grpc.py depends on'
+        + ' but the generated code in holdfast/v1/groups_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
-        + f' This warning will become an error in {EXPECTED_ERROR_RELEASE},'
-        + f' scheduled for release on {SCHEDULED_RELEASE_DATE}.',
-        RuntimeWarning
     )
 
 
-class GroupsStub(object):
+class GroupsStub:
     """A group is a rule of a namespace: the devices that it selects get its values wherever they have none of their own.
     You can call any node. Every method needs the ADMIN permission on `namespace` (default: "default"), and is safe to
     retry. To change a single default, you can also call Rollouts.Start with `standing`.
@@ -64,7 +59,7 @@ class GroupsStub(object):
                 _registered_method=True)
 
 
-class GroupsServicer(object):
+class GroupsServicer:
     """A group is a rule of a namespace: the devices that it selects get its values wherever they have none of their own.
     You can call any node. Every method needs the ADMIN permission on `namespace` (default: "default"), and is safe to
     retry. To change a single default, you can also call Rollouts.Start with `standing`.
@@ -132,7 +127,7 @@ def add_GroupsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Groups(object):
+class Groups:
     """A group is a rule of a namespace: the devices that it selects get its values wherever they have none of their own.
     You can call any node. Every method needs the ADMIN permission on `namespace` (default: "default"), and is safe to
     retry. To change a single default, you can also call Rollouts.Start with `standing`.

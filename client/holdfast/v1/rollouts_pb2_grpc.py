@@ -5,10 +5,8 @@ import warnings
 
 from holdfast.v1 import rollouts_pb2 as holdfast_dot_v1_dot_rollouts__pb2
 
-GRPC_GENERATED_VERSION = '1.64.1'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
-EXPECTED_ERROR_RELEASE = '1.65.0'
-SCHEDULED_RELEASE_DATE = 'June 25, 2024'
 _version_not_supported = False
 
 try:
@@ -18,19 +16,16 @@ except ImportError:
     _version_not_supported = True
 
 if _version_not_supported:
-    warnings.warn(
+    raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + f' but the generated code in holdfast/v1/rollouts_pb2_grpc.py depends on'
+        + ' but the generated code in holdfast/v1/rollouts_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
-        + f' This warning will become an error in {EXPECTED_ERROR_RELEASE},'
-        + f' scheduled for release on {SCHEDULED_RELEASE_DATE}.',
-        RuntimeWarning
     )
 
 
-class RolloutsStub(object):
+class RolloutsStub:
     """A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
     permission on `namespace` (default: "default"), and is safe to retry. An unknown `name` returns INVALID.
 
@@ -76,7 +71,7 @@ class RolloutsStub(object):
                 _registered_method=True)
 
 
-class RolloutsServicer(object):
+class RolloutsServicer:
     """A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
     permission on `namespace` (default: "default"), and is safe to retry. An unknown `name` returns INVALID.
 
@@ -178,7 +173,7 @@ def add_RolloutsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Rollouts(object):
+class Rollouts:
     """A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
     permission on `namespace` (default: "default"), and is safe to retry. An unknown `name` returns INVALID.
 
