@@ -124,7 +124,7 @@ def table(runs_by_row: Mapping[str, Runs]) -> list[str]:
         lines.append(["all rows", *ratios, *("" for _ in MEDIANS)])
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     return [
-        *("  ".join(map(str.ljust, line, widths)).rstrip() for line in lines),
+        *("  ".join(map(str.ljust, line, widths, strict=False)).rstrip() for line in lines),
         LEGEND,
         *(f"{row}: NOT SHOWN, because no request succeeded in a round" for row in void),
         *(

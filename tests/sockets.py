@@ -42,7 +42,6 @@ async def stream_server(handler, context=None):
             writer.transport.abort()
 
     async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context) as server:
-        # Python 3.11 waits for the connections only if the wait begins before the server is closed.
         all_closed = asyncio.create_task(server.wait_closed())
         try:
             yield server.sockets[0].getsockname()[1]

@@ -111,7 +111,7 @@ def measure(
 def table(rows: list[judge.Figures]) -> str:
     cells = [HEADINGS, *([f"{x:.2f}" if isinstance(x, float) else str(x) for x in row] for row in rows)]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    return "\n".join("  ".join(map(str.rjust, row, widths)) for row in cells)
+    return "\n".join("  ".join(map(str.rjust, row, widths, strict=False)) for row in cells)
 
 
 def runs(options: argparse.Namespace) -> Iterator[tuple[str, list[str], str]]:

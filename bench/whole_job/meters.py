@@ -110,7 +110,7 @@ class _Sampler:
                 if (process := each.process) and process.returncode is None:
                     usages[process.pid] = _usage_of(process.pid)
         self._disks = [disk_bytes(node.spec.folder / "data") for node in site.nodes]
-        self._disk_peaks = [*map(max, self._disk_peaks, self._disks)]
+        self._disk_peaks = [*map(max, self._disk_peaks, self._disks, strict=False)]
 
     def figures(self) -> Figures:
         *nodes, worker = map(self._total, self._usages)

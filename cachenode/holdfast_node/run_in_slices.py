@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 from holdfast._shared import system
 
@@ -22,7 +22,6 @@ SLICE_S: Final = 0.0005
 PAUSE_S: Final = 0.001
 CATCH_UP_SHARE: Final = 0.25
 """The share of its delay for which a late slice may run."""
-T = TypeVar("T")
 
 
 class Slices:
@@ -67,7 +66,7 @@ class Slices:
         self._allowed_s = max(self._slice_s, CATCH_UP_SHARE * late_s)
         self._used_s = 0.0
 
-    async def collect(self, items: Iterable[T]) -> list[T]:
+    async def collect[T](self, items: Iterable[T]) -> list[T]:
         """Collects the items into a list, yielding to the event loop after each time slice."""
         collected: list[T] = []
         steps = map(collected.append, items)
@@ -77,7 +76,7 @@ class Slices:
         return collected
 
 
-async def collect_in_slices(items: Iterable[T]) -> list[T]:
+async def collect_in_slices[T](items: Iterable[T]) -> list[T]:
     """Collects the items into a list, letting other tasks and callbacks run between them."""
     return await Slices(system.monotonic).collect(items)
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import click
 from holdfast.errors import InvalidError
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
 
 Answer = TypeVar("Answer")
-Work: TypeAlias = Callable[["Connection"], Awaitable[Answer]]
+type Work[Answer] = Callable[["Connection"], Awaitable[Answer]]
 
 
 def open_admin(options: Options) -> Connection:
@@ -46,7 +46,7 @@ def sendable() -> Iterator[None]:
         raise click.UsageError(f"an argument cannot be sent: {error}") from None
 
 
-def call_admin(
+def call_admin[Answer](
     options: Options, work: Work[Answer], *, writes: bool = False, next_step: str = "", if_unknown: str = "",
     continues: str = "",
 ) -> Answer:  # fmt: skip

@@ -54,7 +54,6 @@ EXIT_UNKNOWN = 4
 # The key under which the root click context stores the words of the command line.
 WORDS = "holdfast.words"
 
-Returned = TypeVar("Returned")
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 
@@ -301,7 +300,7 @@ def _store_as(field: str) -> Callable[[click.Context, click.Parameter, Any], Any
     return callback
 
 
-def output_option(function: Function) -> Function:
+def output_option[Function: Callable[..., Any]](function: Function) -> Function:
     """Adds the -o/--output option to a command."""
     return click.option(
         "-o", "--output", type=click.Choice(["table", "json"]), expose_value=False,
@@ -314,7 +313,7 @@ def complete_context(_ctx: click.Context, _parameter: click.Parameter, typed: st
     return sorted(name for name in context_file.read().named if name.startswith(typed))
 
 
-def tls_options(function: Function) -> Function:
+def tls_options[Function: Callable[..., Any]](function: Function) -> Function:
     """Adds --tls-ca, --tls-cert, --tls-key, --tls-server-name and --token-file to a command."""
     function = click.option(
         "--token-file", metavar="FILE", expose_value=False, callback=_store_as("token_file"),
@@ -337,7 +336,7 @@ def tls_options(function: Function) -> Function:
     return function
 
 
-def endpoints_option(function: Function) -> Function:
+def endpoints_option[Function: Callable[..., Any]](function: Function) -> Function:
     """Adds --endpoints, --context, --timeout and the TLS options to a command.
 
     The first three are eager, because they determine the default of --namespace.
@@ -365,7 +364,7 @@ def _namespace_or_default(ctx: click.Context, _parameter: click.Parameter, given
     return given if given is not None else ctx.ensure_object(Options).namespace
 
 
-def namespace_option(function: Function) -> Function:
+def namespace_option[Function: Callable[..., Any]](function: Function) -> Function:
     """Adds the -n/--namespace option to a command."""
     return click.option(
         "-n", "--namespace", callback=_namespace_or_default,
@@ -373,17 +372,17 @@ def namespace_option(function: Function) -> Function:
     )(function)  # fmt: skip
 
 
-def cluster_options(function: Function) -> Function:
+def cluster_options[Function: Callable[..., Any]](function: Function) -> Function:
     """Adds the connection and output options, for a command that connects to a cluster."""
     return endpoints_option(output_option(function))
 
 
-def in_namespace(function: Function) -> Function:
+def in_namespace[Function: Callable[..., Any]](function: Function) -> Function:
     """Adds -n/--namespace and the `cluster_options` to a command."""
     return cluster_options(namespace_option(function))
 
 
-def dry_run_option(function: Function) -> Function:
+def dry_run_option[Function: Callable[..., Any]](function: Function) -> Function:
     """Adds the --dry-run option to a command."""
     return click.option(
         "--dry-run", is_flag=True, help="Show what the command would do, without changing anything."
@@ -420,7 +419,7 @@ def explain(error: HoldfastError) -> str:
     return "; ".join(parts)
 
 
-def run(
+def run[Returned](
     work: Coroutine[Any, Any, Returned], *, writes: bool = False, next_step: str = "", if_unknown: str = "",
     continues: str = "",
 ) -> Returned:  # fmt: skip

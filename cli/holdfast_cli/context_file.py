@@ -117,7 +117,7 @@ def _parse(path: Path, document: dict[str, Any]) -> Contexts:
 def _text(path: Path) -> str:
     try:
         return path.read_text(encoding="utf-8-sig")
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return ""
     except UnicodeDecodeError as error:
         raise click.ClickException(f"{path} is not UTF-8 at byte {error.start}: save it as UTF-8") from None

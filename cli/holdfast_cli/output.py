@@ -12,7 +12,7 @@ import json
 import re
 import time
 from collections.abc import Callable, Iterable, Mapping, MutableSequence, Sequence
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 from holdfast._shared.status.overview import enum_word
@@ -31,10 +31,9 @@ if TYPE_CHECKING:
     from holdfast.shardmap import Shard
     from holdfast.types import Served
 
-Item = TypeVar("Item")
-Fields: TypeAlias = dict[str, Any]
+type Fields = dict[str, Any]
 """An object of the JSON output."""
-Columns: TypeAlias = Mapping[str, str | tuple[str, Callable[[Any], object]] | Callable[[Item], object]]
+type Columns[Item] = Mapping[str, str | tuple[str, Callable[[Any], object]] | Callable[[Item], object]]
 """The columns of a table, by heading.
 
 Each cell comes from a JSON field, from a field with a function that formats it unless it is null, or from a
@@ -186,7 +185,7 @@ def time_text(ms: int) -> str:
 # ---- printing ----------------------------------------------------------------------
 
 
-def print_rows(
+def print_rows[Item](
     options: Options,
     items: Iterable[Item],
     columns: Columns[Item],
@@ -215,7 +214,7 @@ def print_rows(
         print_notes(options, empty)
 
 
-def _cells(columns: Columns[Item], item: Item, row: Fields) -> list[object]:
+def _cells[Item](columns: Columns[Item], item: Item, row: Fields) -> list[object]:
     cells = []
     for cell in columns.values():
         if isinstance(cell, tuple):

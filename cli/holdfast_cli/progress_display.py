@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from typing import Self, TypeAlias
+from typing import Self
 
 from rich.console import Console
 from rich.progress import BarColumn, Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 
 from holdfast_cli.commands import note
 
-Show: TypeAlias = Callable[[int, int, str], None]
+type Show = Callable[[int, int, str], None]
 """A progress callback with the signature of `ProgressDisplay.show`."""
 
 

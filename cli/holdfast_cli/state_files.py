@@ -11,14 +11,12 @@ import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from holdfast_cli.commands import CommandError
 from holdfast_cli.lazy import asyncio
-
-T = TypeVar("T")
 
 BYTES_MAX = 16 << 20
 SAVE_INTERVAL_S = 1.0
@@ -85,7 +83,7 @@ def exclusively(file: Path) -> Iterator[None]:
 
 
 @asynccontextmanager
-async def saving(
+async def saving[T](
     file: Path | None, position: Callable[[], T], write: Callable[[Path, T], None]
 ) -> AsyncIterator[None]:
     """Saves a watch's position to `file` when the block ends.

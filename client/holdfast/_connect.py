@@ -9,7 +9,7 @@ import os
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Iterator
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Generic, NamedTuple, NoReturn, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn, Protocol
 
 from holdfast._near.session import NearSession, checked_prefixes
 from holdfast._process import fork_locks
@@ -42,10 +42,7 @@ class _Closable(Protocol):
     async def aclose(self) -> None: ...
 
 
-Connected = TypeVar("Connected", bound=_Closable)
-
-
-class Connecting(Generic[Connected]):
+class Connecting[Connected: _Closable]:
     """A pending connection. Await it to get the client, or use it in an `async with` statement."""
 
     def __init__(self, make: Awaitable[Connected], module: str = "holdfast") -> None:

@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable, Coroutine, Iterable
 from functools import wraps
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, Self
 
 from holdfast._blocking.adapters import Adapter, WatchAdapter, blocking, iterating, opening
 from holdfast._blocking.loop_thread import LoopThread
@@ -55,11 +55,8 @@ __all__ = [
     "connect_blocking",
 ]
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def _single(
+def _single[**P, T](
     method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[BlockingClient, P], T]:
     """Builds the blocking form of a `Client` method that awaits only one operation.
@@ -173,7 +170,7 @@ class BlockingClient(Adapter[Client]):
         """Merges another client's `token`, so that `SESSION` reads also see what that client had seen."""
         self._call(lambda: self._client.merge_token(token))
 
-    def run(self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
+    def run[T](self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
         """Runs `work` with the underlying asyncio `Client` on its event loop, and returns the result.
 
         Use it to run many operations concurrently:

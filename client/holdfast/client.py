@@ -580,7 +580,7 @@ class Client:
         if limit is not None and whole(limit, "scan.limit") < 0:
             raise invalid("scan.limit", f"must not be negative, but is {limit}")
 
-        async def items() -> AsyncGenerator[Item, None]:
+        async def items() -> AsyncGenerator[Item]:
             left = limit if limit is not None else float("inf")
             cursor, binding = b"", Binding()
             while left > 0:
@@ -842,10 +842,8 @@ class Client:
         if running_loop() is not self._home.loop:
             self._home.check()
         raw = key_bytes(key)
-        result: wire.Result
-        result, _ = await self._backend.submit(
-            self.namespace, raw, raw, kind, WRITE, self._timeout(timeout_s)
-        )
+        answer = await self._backend.submit(self.namespace, raw, raw, kind, WRITE, self._timeout(timeout_s))
+        result: wire.Result = answer[0]
         return result
 
 

@@ -18,7 +18,7 @@ import math
 from collections import deque
 from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from holdfast._blocking.loop_thread import LoopThread
 from holdfast._fake_store import FakeStore
@@ -79,7 +79,6 @@ __all__ = [
     "error",
 ]
 
-T = TypeVar("T")
 
 CLUSTER_ID: Final = "fake"
 GROUP: Final = 2
@@ -182,7 +181,7 @@ class FakeBackend:
     def _shard(self, namespace: str) -> Shard:
         return Shard(namespace, KeyRange(b"", b""), GROUP, 1, (Replica(NODE, "fake:0"),), NODE)
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Starts a task that is cancelled when the backend closes."""
         task = asyncio.create_task(work)
         self._tasks.add(task)

@@ -159,7 +159,7 @@ class StatusHandler(Answering):
     async def put(self, device: str) -> None:
         try:
             status = dict(json.loads(self.request.body))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise web.HTTPError(400) from None
         await self.statuses.set(int(device), status, wait="wait" in self.request.query_arguments)
 

@@ -122,7 +122,7 @@ class Load:
 
 
 async def asked(client: Client, op: str, **fields):
-    async with asyncio.timeout(ANSWER_S):  # `wait_for` of Python 3.11 can swallow a cancellation
+    async with asyncio.timeout(ANSWER_S):
         return await asyncio.wrap_future(client.send(op, **fields))
 
 

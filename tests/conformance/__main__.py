@@ -75,7 +75,7 @@ class Matrix:
         names = next(iter(self.rows.values()), {})
         lines = [("client", "route", *names), *((*row, *cells.values()) for row, cells in self.rows.items())]
         widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-        table = ("  ".join(map(str.ljust, line, widths)).rstrip() for line in lines)
+        table = ("  ".join(map(str.ljust, line, widths, strict=False)).rstrip() for line in lines)
         return "\n".join((*table, "", *sorted(self.notes)))
 
 

@@ -67,7 +67,7 @@ class Database:
         self.connection.execute("SAVEPOINT attempt")
         try:
             return not self.connection.execute(statement).rowcount or self._fails_at_commit()
-        except (sqlite3.IntegrityError, psycopg.DatabaseError):
+        except sqlite3.IntegrityError, psycopg.DatabaseError:
             return True
         finally:
             self.connection.execute("ROLLBACK TO attempt")

@@ -47,7 +47,7 @@ def make_files(image: Path) -> Path:
     write_project(files / "service", "empty_namespaces")
     write_project(files / "containers", "cluster", "empty_namespaces")
     install = (sys.executable, "-m", "pip", "install", "--target", files / "libraries")
-    run(*install, "--python-version", "3.11", "--only-binary", ":all:", "pytest", "testcontainers")
+    run(*install, "--python-version", "3.15", "--only-binary", ":all:", "pytest", "testcontainers")
     return files
 
 

@@ -56,7 +56,7 @@ def fields_of(data: bytes) -> list[Field]:
             number, at = _read_varint(data, at) if tag & 7 in (0, 2) else (_FIXED_BYTES[tag & 7], at)
             fields.append((tag, data[at : at + number] if tag & 7 else number))
             at += number if tag & 7 else 0
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         return []
     return fields if at == len(data) else []
 

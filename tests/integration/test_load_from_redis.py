@@ -285,9 +285,9 @@ def test_a_replica_is_read_only_when_it_has_the_keys(start):
 def test_a_sentinel_is_refused_with_the_address_of_the_primary(start):
     """It has no keys of its own."""
     primary = start()
-    sentinel = start(f"sentinel monitor app 127.0.0.1 {primary.port} 1", flags=("--sentinel",))
+    watcher = start(f"sentinel monitor app 127.0.0.1 {primary.port} 1", flags=("--sentinel",))
 
-    result, _ = load(sentinel.url)
+    result, _ = load(watcher.url)
 
     assert (result.exit_code, f"load from {primary.url} (app)" in result.stderr) == (1, True)
 

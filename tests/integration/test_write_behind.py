@@ -841,7 +841,7 @@ def test_a_recovered_cluster_stops_the_job(site):
 
 
 def test_a_failure_leaves_no_cancellation_behind_in_the_task_that_retries(site):
-    """In Python 3.11.2 that would turn each later timeout of the task into a CancelledError."""
+    """A failed TaskGroup must not turn a later timeout of the task into a CancelledError."""
 
     async def act(run):
         async def save(state):

@@ -46,7 +46,7 @@ class Workers:
         self.written[key] = self.counts["writes"]
         assert not self.cache.execute(key, key=key, put=pb.Put(value=b"%d" % self.written[key])).error
 
-    def worker(self) -> Generator[None, None, None]:
+    def worker(self) -> Generator[None]:
         """Yields between its steps. It claims the table again when it has lost it, as a job does."""
         while True:
             table = Table(
@@ -62,7 +62,7 @@ class Workers:
                 except Unusable:
                     self.counts["workers fenced"] += 1
 
-    def _page(self, table: Table) -> Generator[None, None, None]:
+    def _page(self, table: Table) -> Generator[None]:
         yield
         page = self.cache.execute(b"", take=pb.Take(consumer=CONSUMER.id)).changes
         yield

@@ -192,7 +192,7 @@ def _assigned(kind: type) -> set[str]:
     """Public attributes that a class's methods set on `self`."""
     try:
         source = textwrap.dedent(inspect.getsource(kind))
-    except (OSError, TypeError):
+    except OSError, TypeError:
         return set()
     return {
         node.attr

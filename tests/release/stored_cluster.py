@@ -113,7 +113,6 @@ def record_of(release: str) -> Found:
 def unpack(name: str, folder: Path) -> None:
     """Extracts a stored archive."""
     with tarfile.open(STORED / f"{name}.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from Python 3.11.4
         archive.extractall(folder)
 
 

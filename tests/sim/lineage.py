@@ -314,6 +314,6 @@ def _continued(op: Op, answer: OpResult) -> Op:
     """An absent counter may continue from a queue, which the model lacks. readers.py checks the numbers."""
     if op.txn is not None and answer.txn is not None:
         branch = "then" if answer.txn.succeeded else "otherwise"
-        steps: Any = tuple(map(_continued, getattr(op.txn, branch), answer.txn.results))
+        steps: Any = tuple(map(_continued, getattr(op.txn, branch), answer.txn.results, strict=False))
         return replace(op, txn=op.txn._replace(**{branch: steps}))
     return replace(op, sum=op.sum._replace(initial=answer.number - op.sum.by)) if op.sum else op

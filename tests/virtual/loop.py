@@ -129,7 +129,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """
         caller = asyncio._get_running_loop()
         if calling_task := caller and asyncio.current_task(caller):
-            asyncio._leave_task(caller, calling_task)  # Python 3.14 allows one running task for each thread
+            asyncio._leave_task(caller, calling_task)  # Python allows one running task for each thread
         self.set_exception_handler(lambda *_: None)
         for task in list(self.tasks):
             task.cancel()

@@ -338,7 +338,7 @@ async def test_the_loop_outlasts_a_split_a_merge_and_a_lost_node(cluster):
 
 @with_cluster(1)
 async def test_a_failed_follow_does_not_break_the_later_timeouts_of_its_caller(cluster):
-    """In Python 3.11.2, they raise CancelledError in a task in which a TaskGroup has failed."""
+    """They must not raise CancelledError in a task in which a TaskGroup has failed."""
     await cluster.create(SPACE)
     client = await cluster.client(SPACE)
     await client.changes.create("failing")

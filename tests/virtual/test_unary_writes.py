@@ -159,7 +159,7 @@ async def outcomes_of(cluster, calls, namespace, writes, numbers):
         await asyncio.gather(*(client.delete(key) for key in keys))
         await client.put_many(dict.fromkeys(keys[::2], b"7"))
     before = calls.counts()
-    outcomes = await asyncio.gather(*map(calls.make, writes, numbers))
+    outcomes = await asyncio.gather(*map(calls.make, writes, numbers, strict=False))
     await calls.settled()
     counts = calls.counts() - before
     if not client:

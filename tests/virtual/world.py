@@ -25,7 +25,7 @@ import traceback
 from collections.abc import Callable, Coroutine, Iterator
 from operator import methodcaller
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 from holdfast._shared import system
@@ -34,8 +34,6 @@ from holdfast_raft.simulation.world import QUICK, World
 
 from tests.virtual.loop import VirtualLoop
 from tests.virtual.network import Network
-
-T = TypeVar("T")
 
 LIMIT_S = 300.0
 AFTERMATH_S = 0.1
@@ -129,7 +127,7 @@ class VirtualWorld(World):
             if record.exc_info:
                 self.problems.append(text)
 
-    def run(self, main: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, main: Coroutine[Any, Any, T]) -> T:
         task = self.own_loop.create_task(main)
         try:
             has_ended = self.run_until(lambda: task.done() or bool(self.problems), LIMIT_S)
@@ -148,7 +146,7 @@ class VirtualWorld(World):
         return result
 
 
-def run(
+def run[T](
     scenario: Callable[[VirtualWorld], Coroutine[Any, Any, T]],
     seed: int = 1,
     echo: Callable[[str], None] | None = None,

@@ -8,15 +8,13 @@ import re
 import socket
 import sqlite3
 from collections.abc import Callable
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import sqlalchemy as sql
 from holdfast._shared.logged_errors import ExplainedError
 from holdfast._shared.threads import in_new_thread
 
 from holdfast_worker.database_urls import url_of
-
-T = TypeVar("T")
 
 SILENCE_S: Final = 30.0
 """The timeout of one transaction.
@@ -107,7 +105,7 @@ class Calls:
         self._connected = connected
         self._running: asyncio.Future[Any] | None = None
 
-    async def call(self, function: Callable[[], T]) -> T:
+    async def call[T](self, function: Callable[[], T]) -> T:
         """Runs the function in a thread. Raises Unusable if it takes too long."""
         self._running = running = asyncio.ensure_future(in_new_thread(function))
         if not (await asyncio.wait([running], timeout=SILENCE_S))[0]:

@@ -22,7 +22,7 @@ def url_of(text: str) -> sql.URL:
     several = _SEVERAL_HOSTS.fullmatch(text)
     try:
         url = sql.make_url(several[1] + (several[3] or "") if several else text)
-    except (sql.exc.ArgumentError, ValueError):
+    except sql.exc.ArgumentError, ValueError:
         raise ValueError(_FORMS) from None
     if several:
         return _with_hosts(url, several[2].split(","))

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -32,8 +32,6 @@ from holdfast_worker.destinations import Destination
 
 if TYPE_CHECKING:
     from holdfast.client import Client
-
-Settings = TypeVar("Settings")
 
 
 class RetryError(ExplainedError):
@@ -76,7 +74,7 @@ class Run:
     shared: WeakValueDictionary[Hashable, Any] = field(default_factory=WeakValueDictionary)
     on_report: Callable[[], None] = lambda: None
 
-    def settings(self, form: type[Settings]) -> Settings:
+    def settings[Settings](self, form: type[Settings]) -> Settings:
         """Returns the job's settings as a dataclass or Struct. Raises StoppedError if they do not fit."""
         try:
             return msgspec.convert(self.job.settings, form)

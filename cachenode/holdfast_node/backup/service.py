@@ -221,6 +221,6 @@ class BackupService:
             raise error(Reason.BUSY, f"shard {entry.group} waits for a snapshot", retry_after_ms=50)
         if (refusal := shard.refusal_of_growth()) is not None:
             raise refusal
-        size_bytes = sum(map(counted_bytes, keys.places, keys.records))
+        size_bytes = sum(map(counted_bytes, keys.places, keys.records, strict=False))
         if size_bytes and bound.budget_bytes and state.byte_count + size_bytes > bound.budget_bytes:
             raise error(Reason.OUT_OF_SPACE, bound.why)

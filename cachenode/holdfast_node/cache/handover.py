@@ -159,7 +159,7 @@ def restore(space: Content, keys: RestoredKeys) -> None:
         queue.copy_again(space.revision)
         queue.first_revision = space.revision
     # The slice grows with the keys. Otherwise they would be evicted although their namespace has capacity.
-    sizes = map(max, space.policy.slice, space.used())
+    sizes = map(max, space.policy.slice, space.used(), strict=False)
     space.policy = space.policy.with_slice(sizes, max(space.policy.budget_bytes, space.pages.byte_count))
 
 

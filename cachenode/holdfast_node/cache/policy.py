@@ -222,7 +222,7 @@ class Policy(NamedTuple):
 
         The share is capped by those limits, and the budget is capped by the share.
         """
-        granted = Size(*map(min, sizes, self.limit))
+        granted = Size(*map(min, sizes, self.limit, strict=False))
         if self.limit.bytes:
             return self._replace(slice=granted, budget_bytes=max(1, min(budget_bytes, granted.bytes)))
         return self._replace(slice=granted)

@@ -85,7 +85,7 @@ def is_below_mark(reason: int, message: str) -> bool:
 def with_ttl_checks(columns: Columns) -> Columns:
     """Returns the columns of a PutMany with checks that cover the TTLs, as used from feature level 5."""
     extras = map(_ttl_check, columns.ttls) if columns.ttls else repeat(_ttl_check(0))
-    return replace(columns, checks=list(map(xor, columns.checks, extras)))
+    return replace(columns, checks=list(map(xor, columns.checks, extras, strict=False)))
 
 
 def _ttl_check(ttl_ms: int) -> int:

@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import compress
 from operator import not_
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from holdfast.errors import HoldfastError
 from holdfast.shardmap import Shard as MapEntry
@@ -45,7 +45,6 @@ from holdfast_node.eviction.policies import POLICIES
 from holdfast_node.raft_group import RaftGroup
 
 logger = logging.getLogger(__name__)
-_T = TypeVar("_T")
 
 # All times are in seconds. A policy other than CLOCK starts to track a shard when the shard could no longer
 # double in size and then grow by this much more.
@@ -197,7 +196,7 @@ class EvictionDriver:
             self._pass_hits()
         return self._guarded(evictor, evictor.choose, runs, self._tasks.estimated_ms())
 
-    def _guarded(self, evictor: Evictor, method: Callable[..., _T], *arguments: Any) -> _T | None:
+    def _guarded[T](self, evictor: Evictor, method: Callable[..., T], *arguments: Any) -> T | None:
         """Calls a method of the evictor or its policy, and falls back to CLOCK if it raises.
 
         Returns None if the evictor has ended, now or earlier.

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 from collections import Counter
 from collections.abc import Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from holdfast._shared.cached_values import is_claim
 from holdfast.errors import HoldfastError, PermissionDeniedError, UnauthenticatedError
@@ -24,7 +24,6 @@ A Fill at the same node ends the wait immediately, and the client packages send 
 leader.
 """
 
-T = TypeVar("T")
 _Name = tuple[str, bytes]
 
 
@@ -85,7 +84,7 @@ class Claims:
         if poll := self._polls.pop((key.namespace, key.key), None):
             poll.cancel()
 
-    def _start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def _start[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         self._tasks.add(task := asyncio.create_task(work))
         task.add_done_callback(self._tasks.discard)
         return task

@@ -45,7 +45,7 @@ class Ticket(NamedTuple):
             incarnation, group, revision = _MARKER.unpack_from(fields)
             claimed_ms = int.from_bytes(fields[_MARKER.size : _MARKER.size + _TIME_BYTES])
             ticket = cls(incarnation, group, revision, claimed_ms)
-        except (ValueError, struct.error):
+        except ValueError, struct.error:
             ticket = None
         if ticket is None or ticket.encode(namespace, key) != text:
             raise invalid("ticket", f"must come from a Load of this key and namespace, but is {text!r:.60}")

@@ -50,7 +50,7 @@ def warning_time(decoded: Mapping[str, Any], valid_until: float) -> float:
     try:
         begins = ssl.cert_time_to_seconds(decoded["notBefore"])
         lifetime_s = ssl.cert_time_to_seconds(decoded["notAfter"]) - begins
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return valid_until - WARN_S
     if lifetime_s < LIFETIME_S_MIN:
         return math.inf

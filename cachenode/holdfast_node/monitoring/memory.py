@@ -14,7 +14,7 @@ import os
 import resource
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from holdfast_node.monitoring import heap_trim
 from holdfast_node.monitoring.spare_cpu import control_groups
@@ -31,7 +31,6 @@ If it succeeds, the allocation that failed was absurdly large, perhaps because o
 
 _NO_LIMIT: Final = 1 << 62
 """The threshold above which a cgroup v1 limit means "unlimited"."""
-T = TypeVar("T")
 
 
 class MemoryUsage(NamedTuple):
@@ -81,7 +80,7 @@ def resident_bytes(root: Path = Path("/")) -> int:
     return sum(_read(_resident(root)))
 
 
-def _read(*sources: Iterator[T]) -> list[T]:
+def _read[T](*sources: Iterator[T]) -> list[T]:
     """Collects what the sources yield, ignoring sources whose files are missing or malformed."""
     values: list[T] = []
     for source in sources:
@@ -195,6 +194,6 @@ def _is_failed_allocation(error: object) -> bool:
 def _is_short() -> bool:
     try:
         mmap.mmap(-1, PROBE_BYTES, mmap.MAP_PRIVATE).close()
-    except (OSError, MemoryError):
+    except OSError, MemoryError:
         return True
     return False

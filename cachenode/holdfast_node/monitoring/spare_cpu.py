@@ -38,7 +38,7 @@ class SpareCpu:
         self._at = now
         try:
             self._unused = dict([self._idle(), *self._quotas(now)])
-        except (OSError, ValueError, LookupError):
+        except OSError, ValueError, LookupError:
             self._unused = {}
         # The keys name the limits, so a changed limit is not compared with the old one.
         if not before or before.keys() != self._unused.keys() or seconds <= 0:
@@ -69,7 +69,7 @@ def machine_id(root: Path = Path("/")) -> str:
     """
     try:
         return (root / "proc/sys/kernel/random/boot_id").read_text().strip()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
 
 
@@ -77,7 +77,7 @@ def quota_cores(root: Path = Path("/")) -> float | None:
     """Returns the lowest CPU quota of this process's control groups in cores, or None."""
     try:
         return min((cores for *_, cores in _cpu_quotas(root)), default=None)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

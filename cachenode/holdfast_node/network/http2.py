@@ -169,7 +169,7 @@ class Http2:
         """Acknowledges received bytes, so that the client may send as many more."""
         try:
             self._h2.acknowledge_received_data(size_bytes, stream)
-        except (ngh2.NGH2Error, ValueError):  # ValueError: the connection has ended and forgotten the bytes
+        except ngh2.NGH2Error, ValueError:  # ValueError: the connection has ended and forgotten the bytes
             return
 
     def send_headers(self, stream: int, headers: Headers, *, is_last: bool = False) -> None:

@@ -11,7 +11,7 @@ import logging
 import math
 from collections.abc import Callable, Iterable
 from email.utils import formatdate
-from typing import Final, TypeVar
+from typing import Final
 
 from holdfast._shared import system
 from holdfast._shared.http.headers import with_defaults
@@ -37,7 +37,6 @@ UNCOUNTED_HEAD_BYTES: Final = 4 * limits.KIB
 
 The call limit bounds their total.
 """
-_T = TypeVar("_T")
 
 
 def request_of(method: bytes, target: bytes, fields: Iterable[tuple[bytes, bytes]]) -> Request:
@@ -235,7 +234,7 @@ class HttpExchange:
         """Lets the client continue if `has_capacity` has held it back."""
         raise NotImplementedError
 
-    async def paced(self, work: Callable[[], _T]) -> _T:
+    async def paced[T](self, work: Callable[[], T]) -> T:
         return await self._port.pacer.run(work)
 
     # ---- the response ----

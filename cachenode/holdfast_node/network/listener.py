@@ -149,7 +149,7 @@ class Listener:
         try:
             for _ in range(_ACCEPTS_MAX):
                 self._accepted(*listening.accept())
-        except (BlockingIOError, ConnectionAbortedError):  # none is waiting, or this one has given up
+        except BlockingIOError, ConnectionAbortedError:  # none is waiting, or this one has given up
             self._has_warned = False
         except OSError as error:  # the socket stays readable, so the loop would spin
             if not self._has_warned:

@@ -10,15 +10,14 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from holdfast._shared import system
 
 STEP_ITEMS: Final = 128
-_T = TypeVar("_T")
 
 
-def in_steps(items: list[_T], action: Callable[[_T], None]) -> None:
+def in_steps[T](items: list[T], action: Callable[[T], None]) -> None:
     """Pops each item and calls `action` on it, spreading the work over passes of the event loop."""
     for _ in range(min(len(items), STEP_ITEMS)):
         action(items.pop())
@@ -64,9 +63,9 @@ class Pacer:
         self._waiting.append(work)
         self._schedule()
 
-    async def run(self, work: Callable[[], _T]) -> _T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         """Runs `work` in a later pass, and returns its result or raises its exception."""
-        done: asyncio.Future[_T] = self._loop.create_future()
+        done: asyncio.Future[T] = self._loop.create_future()
         self.defer(partial(_complete, done, work))
         try:
             return await done
@@ -92,7 +91,7 @@ class Pacer:
                 self._schedule()
 
 
-def _complete(done: asyncio.Future[_T], work: Callable[[], _T]) -> None:
+def _complete[T](done: asyncio.Future[T], work: Callable[[], T]) -> None:
     if not done.cancelled():
         try:
             done.set_result(work())

@@ -286,7 +286,7 @@ class DataDirectory:
         document = _read(path / NODE)
         try:
             return None if document is None else _identity(document)
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             raise DirectoryRefusedError(f"{path / NODE} is damaged: {RESTORE_OR_RESET}") from None
 
     @classmethod
@@ -526,7 +526,7 @@ def _check_identity(
     try:
         identity = _identity(document)
         first_shape = document["shape"]
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         raise DirectoryRefusedError(f"{path / NODE} is damaged: {RESTORE_OR_RESET}") from None
     if identity.cluster_id != cluster_id:
         raise DirectoryRefusedError(
@@ -622,7 +622,7 @@ def _read_members(path: Path) -> dict[int, int]:
         return {}
     try:
         return {int(node): int(text, 16) for node, text in document["incarnations"].items()}
-    except (AttributeError, KeyError, TypeError, ValueError):
+    except AttributeError, KeyError, TypeError, ValueError:
         raise DirectoryRefusedError(f"{path / MEMBERS} is damaged: {RESTORE_OR_RESET}") from None
 
 

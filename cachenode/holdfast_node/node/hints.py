@@ -19,7 +19,7 @@ import logging
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from holdfast_raft.node.disk_supervisor import DiskSupervisor
 
@@ -27,7 +27,6 @@ from holdfast_node.node.durable_files import TEMPORARY
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 METADATA: Final = "cluster.news"
 CONFIGURED: Final = "configured.json"
@@ -40,7 +39,7 @@ DISK_LIMITS: Final = "disk.json"
 class HintsByNode(Protocol):
     """The interface for hint files with one value per node, which simulated nodes provide too."""
 
-    def read_by_node(self, name: str, kind: Callable[[Any], T]) -> dict[int, T]: ...
+    def read_by_node[T](self, name: str, kind: Callable[[Any], T]) -> dict[int, T]: ...
     def write_by_node(self, name: str, values: Mapping[int, object]) -> None: ...
 
 
@@ -65,7 +64,7 @@ class Hints:
         except FileNotFoundError:
             return None
 
-    def read_by_node(self, name: str, kind: Callable[[Any], T]) -> dict[int, T]:
+    def read_by_node[T](self, name: str, kind: Callable[[Any], T]) -> dict[int, T]:
         """Reads a hint file that has one value per node, treating an unreadable file as empty."""
         with contextlib.suppress(OSError, ValueError, TypeError, AttributeError):
             return {int(node): kind(value) for node, value in json.loads(self.read(name) or b"{}").items()}

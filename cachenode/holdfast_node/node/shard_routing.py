@@ -16,7 +16,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
@@ -45,10 +45,7 @@ class RoutableShard(Protocol):
     def leader(self) -> int | None: ...
 
 
-H = TypeVar("H", bound=RoutableShard)
-
-
-class Routing(Generic[H]):
+class Routing[H: RoutableShard]:
     """The shard map and the shards on this node.
 
     Derived tables are computed lazily, because a recovery replaces thousands of shards one by one.

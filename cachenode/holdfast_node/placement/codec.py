@@ -21,7 +21,7 @@ from collections.abc import Callable, Mapping
 from enum import IntEnum
 from functools import cache
 from operator import attrgetter
-from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
 
 from google.protobuf.message import Message
 from holdfast._shared.device_rules import DeviceRules
@@ -33,9 +33,6 @@ from holdfast_node.cache.group_rules import Update
 from holdfast_node.cache.policy import Mirror
 from holdfast_node.namespace_limits import LimitChanges, Limits, limits_message, present_limits, read_limits
 from holdfast_node.placement.cluster import Labels, labels_of
-
-M = TypeVar("M", bound=Message)
-V = TypeVar("V")
 
 
 class _Converter(NamedTuple):
@@ -69,7 +66,7 @@ _OWN_CONVERTERS: Final[dict[Any, _Converter]] = {
 """Custom converters, keyed by the whole annotation of a field."""
 
 
-def write(form: type[M], value: Any, **given: Any) -> M:
+def write[M: Message](form: type[M], value: Any, **given: Any) -> M:
     """Converts a value to a message of the type `form`.
 
     Keyword arguments add or replace fields of the message, and None omits a field.
@@ -79,7 +76,7 @@ def write(form: type[M], value: Any, **given: Any) -> M:
     return form(**fields, **{name: each for name, each in given.items() if each is not None})
 
 
-def read(kind: Callable[..., V], message: Message, **given: Any) -> V:
+def read[V](kind: Callable[..., V], message: Message, **given: Any) -> V:
     """Converts a message to a value of the type `kind`, or raises ValueError.
 
     Keyword arguments supply fields that should not be read from the message.

@@ -86,7 +86,7 @@ def rules_refusal(rules: Sequence[GroupRule]) -> Refusal | None:
 def _is_readable(rule: GroupRule) -> bool:
     try:
         labels, _ = rule.wanted_labels, rule.defaults
-    except (HoldfastError, ValueError, TypeError, AttributeError, RecursionError):
+    except HoldfastError, ValueError, TypeError, AttributeError, RecursionError:
         return False
     return all(isinstance(value, str) for value in labels.values())
 

@@ -195,7 +195,9 @@ class Repacking:
             if self._pins_too_much(shard):
                 await asyncio.sleep(CHECK_S / 10)
             else:  # the lazy call lets the slice measure it
-                (start,) = await slices.collect(map(shard.state.pages.repack, [start], [dictionary]))
+                (start,) = await slices.collect(
+                    map(shard.state.pages.repack, [start], [dictionary], strict=False)
+                )
         self._without_snapshot.add(shard)
         self._request_snapshots()
         return start

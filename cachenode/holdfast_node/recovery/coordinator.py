@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from holdfast._shared.documents.groups import Groups
 from holdfast._shared.floor import LEVEL_MIN
@@ -39,7 +39,6 @@ from holdfast_node.v1 import recovery_pb2 as pb
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 Step = pb.RecoveryStep
 Send = Callable[[str, Step, float], Awaitable[pb.RecoverySurvey]]
 """Sends a step to the node at an address, with a timeout in seconds. Raises HoldfastError."""
@@ -289,7 +288,7 @@ def _refusal(message: str, field: str = "") -> HoldfastError:
     return error(Reason.CONDITION_FAILED, message, field=field)
 
 
-async def _named(node: int, work: Awaitable[T]) -> T:
+async def _named[T](node: int, work: Awaitable[T]) -> T:
     try:
         return await work
     except HoldfastError as exc:

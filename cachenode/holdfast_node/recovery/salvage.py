@@ -135,7 +135,7 @@ class _Salvage:
         """Returns whether the directory is so damaged that the node would refuse to start."""
         try:
             self._directory.check_wal(self._disk, replay_wal(self._disk, FOLDER))
-        except (WalDamaged, LogShortened, FileNotFoundError):
+        except WalDamaged, LogShortened, FileNotFoundError:
             return self._directory.has_replicas
         return any(self._logs[g].state.retired or self._unreadable_indexes(g) for g in self._groups)
 

@@ -17,7 +17,7 @@ import logging
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from holdfast.errors import HoldfastError, Reason, error
 
@@ -65,10 +65,7 @@ class Relayed(Protocol):
     def unsent_bytes(self) -> int: ...
 
 
-R = TypeVar("R", bound=Relayed)
-
-
-class Response(Generic[R]):
+class Response[R: Relayed]:
     """The results for one response.
 
     Attributes:
@@ -91,7 +88,7 @@ class Response(Generic[R]):
         return not (self.chunks or self.relayed)
 
 
-class Answers(Generic[R]):
+class Answers[R: Relayed]:
     """A queue of unsent replies. It calls `wake` when a response may be ready."""
 
     def __init__(

@@ -38,7 +38,7 @@ from holdfast_node.shard.reads import PrecedingWrites, Read
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.writes import Outcomes, Write, WriteDone
 
-_LEVELS = (None, *Level)
+_LEVELS = {int(level): level for level in Level}
 _RESERVED = 0xFF
 _SESSION = int(Level.SESSION)
 # The services that make these operations check the permissions for them.

@@ -8,7 +8,7 @@ from a client uses `parse`, even for a message that travels in a bytes field.
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.descriptor import FieldDescriptor as Field
 from google.protobuf.message import DecodeError as WireError
@@ -16,7 +16,6 @@ from google.protobuf.message import Message
 
 from holdfast_node.limits import REQUEST_FIELDS_MAX, UNCOUNTED_FIELDS_BYTES
 
-M = TypeVar("M", bound=Message)
 _VARINT, _WITH_LENGTH = 0, 2
 _FIXED_BYTES: Final = {1: 8, 5: 4}
 _WHOLE: Final = (Field.TYPE_BYTES, Field.TYPE_STRING)
@@ -27,7 +26,7 @@ class TooManyFieldsError(WireError):
     """Raised for a message with too many fields. Its text names the limit."""
 
 
-def parse(kind: type[M], data: bytes, fields_max: int = REQUEST_FIELDS_MAX) -> M:
+def parse[M: Message](kind: type[M], data: bytes, fields_max: int = REQUEST_FIELDS_MAX) -> M:
     """Parses a message of this class. Raises protobuf's DecodeError, which may be a TooManyFieldsError."""
     if len(data) > UNCOUNTED_FIELDS_BYTES and has_more_fields(kind.DESCRIPTOR, data, fields_max):
         raise TooManyFieldsError(f"may have {fields_max} fields")

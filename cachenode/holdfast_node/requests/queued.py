@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from holdfast.errors import HoldfastError
 from holdfast.v1 import cache_pb2 as pb
@@ -44,7 +44,7 @@ class Source(Protocol[Item]):
         """Answers the items with the refusal."""
 
 
-class QueuedBatch(Work, Generic[Item]):
+class QueuedBatch[Item](Work):
     """The queued items of one source.
 
     They are decoded only when their turn comes, because decoding may multiply their memory.

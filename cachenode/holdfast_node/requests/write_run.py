@@ -20,15 +20,13 @@ from __future__ import annotations
 import itertools
 from bisect import bisect_left, insort
 from collections.abc import Hashable
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 
 VERDICTS: Final = frozenset((Reason.CONDITION_FAILED, Reason.WRONG_TYPE, Reason.PREVIOUS_NOT_KEPT))
 """The errors that, like a success, depend on the state of the key."""
-
-W = TypeVar("W", bound=Hashable)
 
 
 class OpenBatch(Protocol):
@@ -38,10 +36,7 @@ class OpenBatch(Protocol):
         """Returns whether another operation can join the batch."""
 
 
-B = TypeVar("B", bound=OpenBatch)
-
-
-class WriteRun(Generic[W, B]):
+class WriteRun[W: Hashable, B: OpenBatch]:
     """The unfinished writes of one key, which must take effect in order.
 
     Attributes:

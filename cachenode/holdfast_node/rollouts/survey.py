@@ -199,7 +199,7 @@ def _has_counted(survey: Survey, document: Document) -> bool:
     """Counts a device, or returns False if the caller must see its document."""
     try:
         judgment = survey.judgment(document)
-    except (Lacking, HoldfastError):
+    except Lacking, HoldfastError:
         return False
     survey.count(document, judgment)
     return True

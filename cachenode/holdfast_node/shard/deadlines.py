@@ -7,7 +7,7 @@ timer is set for the earliest deadline. When it fires it scans all items, which 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 
 class Due(Protocol):
@@ -21,11 +21,10 @@ class Due(Protocol):
         ...
 
 
-D = TypeVar("D", bound=Due)
 _NEVER = float("inf")
 
 
-class Deadlines(Generic[D]):
+class Deadlines[D: Due]:
     """A set of waiting items that share one deadline timer."""
 
     __slots__ = ("_call_at", "_items", "_now", "_timer_at")

@@ -14,12 +14,10 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable
-from typing import Generic, TypeVar
 
 from holdfast.keys import KeyRange
 from sortedcontainers import SortedDict, SortedList
 
-W = TypeVar("W")
 BLOCK_RANGES_MAX = 128
 
 
@@ -39,7 +37,7 @@ class _Block:
         self.furthest = max(keys.end for keys in self.ranges)
 
 
-class WatchIndex(Generic[W]):
+class WatchIndex[W]:
     """An index of watchers by the range that they watch."""
 
     def __init__(self) -> None:
@@ -141,10 +139,7 @@ def _is_prefix(keys: KeyRange) -> bool:
     return keys == KeyRange.of_prefix(keys.start)
 
 
-K = TypeVar("K")
-
-
-def _drop(table: dict[K, dict[W, None]], key: K, watcher: W) -> bool:
+def _drop[K, W](table: dict[K, dict[W, None]], key: K, watcher: W) -> bool:
     """Removes a watcher from a table. Returns True if it was the last watcher of its key."""
     watchers = table[key]
     del watchers[watcher]

@@ -351,7 +351,7 @@ class Gatherer:
                     *jobs.job_problems(stored),
                     *frozen_problems(stored.entries, self._core),
                 ]
-            except (HoldfastError, TimeoutError):
+            except HoldfastError, TimeoutError:
                 pass
             except Exception:  # tenants write these records, so they must not end the node
                 log.exception("status.jobs_unchecked")

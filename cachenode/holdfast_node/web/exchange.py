@@ -6,14 +6,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from holdfast.errors import HoldfastError
 
 from holdfast_node.requests.call import Metadata
 from holdfast_node.requests.caller import Caller
-
-_T = TypeVar("_T")
 
 OFF: Final = (
     "this port serves gRPC; the console, JSON and Connect (for gRPC-Web clients) need the main port and"
@@ -96,7 +94,7 @@ class Exchange(Protocol):
         Raises BUSY.
         """
 
-    async def paced(self, work: Callable[[], _T]) -> _T:
+    async def paced[T](self, work: Callable[[], T]) -> T:
         """Runs slow work once the event loop has time for it, and returns its result or raises its error."""
 
     def respond(self, response: Response) -> None:

@@ -9,7 +9,6 @@ no route leads out of them. No namespace has a name, so the kernel removes each 
 
 from __future__ import annotations
 
-import ctypes
 import fcntl
 import itertools
 import json
@@ -23,11 +22,9 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from holdfast_chaos.cluster.links import CLIENTS, Links
-
-T = TypeVar("T")
 
 ADDRESSING: Final = ("ipv4", "ipv6", "names")
 _PROGRAMS: Final = ("ip", "nft", "unshare", "nsenter", "setpriv", "mount")
@@ -76,13 +73,12 @@ def unix_socket(namespace: Path) -> socket.socket:
     return within(namespace, lambda: socket.socket(socket.AF_UNIX))
 
 
-def within(namespace: Path, act: Callable[[], T]) -> T:
+def within[T](namespace: Path, act: Callable[[], T]) -> T:
     """Calls a function inside a network namespace, which only a short-lived thread enters."""
 
     def make() -> T:
         with namespace.open("rb") as file:
-            if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), 0):  # os.setns needs Python 3.12
-                raise OSError(ctypes.get_errno(), f"cannot enter {namespace}")
+            os.setns(file)
         return act()
 
     with ThreadPoolExecutor(1) as thread:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import holdfast
 from holdfast import HoldfastError
@@ -18,8 +18,6 @@ from holdfast_chaos.cluster.cluster import Cluster
 from holdfast_chaos.cluster.holdfast_cli import CommandFailedError, checked_cli
 from holdfast_chaos.cluster.node_process import NodeEndedError, NodeProcess
 from holdfast_chaos.cluster.worker_process import WorkerProcess
-
-T = TypeVar("T")
 
 NAMESPACE: Final = "fleet"
 CALLS_AT_ONCE: Final = 128
@@ -132,7 +130,7 @@ async def restart(*processes: NodeProcess, after_s: float = 1.0) -> None:
         await process.ready()
 
 
-async def patiently(call: Callable[[], Awaitable[T]]) -> T:
+async def patiently[T](call: Callable[[], Awaitable[T]]) -> T:
     """Retries an idempotent call up to three times, for example to get through an election."""
     for _ in range(3):
         with suppress(HoldfastError):
@@ -141,7 +139,7 @@ async def patiently(call: Callable[[], Awaitable[T]]) -> T:
     return await call()
 
 
-async def for_each(items: Iterable[T], act: Callable[[T], Awaitable[object]]) -> None:
+async def for_each[T](items: Iterable[T], act: Callable[[T], Awaitable[object]]) -> None:
     """Calls `act` on every item, with up to `CALLS_AT_ONCE` calls in flight."""
     waiting = iter(items)
 

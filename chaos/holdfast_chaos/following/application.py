@@ -77,7 +77,7 @@ class Application:
                     while self.is_writing:
                         await self._transaction(connection, rng)
                         await asyncio.sleep(rng.uniform(0, 0.3))
-            except (psycopg.OperationalError, psycopg.IntegrityError):  # also a deadlock, or a taken key
+            except psycopg.OperationalError, psycopg.IntegrityError:  # also a deadlock, or a taken key
                 await asyncio.sleep(0.1)
 
     async def _transaction(self, connection: psycopg.AsyncConnection[Any], rng: random.Random) -> None:

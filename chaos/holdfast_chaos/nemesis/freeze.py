@@ -63,7 +63,7 @@ async def freeze(fault: FaultContext) -> None:
             folder = cluster.home / FROZEN / str(number)
             try:
                 await asyncio.to_thread(_copy_wals, list(cluster.nodes.values()), folder)
-            except (shutil.Error, FileNotFoundError):  # a node is starting and removes old files
+            except shutil.Error, FileNotFoundError:  # a node is starting and removes old files
                 shutil.rmtree(folder, ignore_errors=True)
                 await asyncio.sleep(AGAIN_S)
                 continue

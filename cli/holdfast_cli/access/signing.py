@@ -46,7 +46,7 @@ def _load_or_create_key(file: Path) -> Ed25519PrivateKey:
     try:
         with file.open("rb") as source:
             key = serialization.load_pem_private_key(source.read(FILE_BYTES_MAX), None)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         key = None
     if not isinstance(key, Ed25519PrivateKey):
         raise CommandError(

@@ -9,7 +9,6 @@ import json
 from base64 import b64encode
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
-from typing import TypeAlias
 
 from holdfast._admin.jobs import Jobs
 from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, LEASES, PARTS, STATUSES, WORKERS
@@ -25,7 +24,7 @@ from holdfast_worker.write_behind.settings import KIND as WRITE_BEHIND
 
 from holdfast_cli.backup.manifest import Image, image_ranges
 
-Connect: TypeAlias = Callable[[str], AbstractAsyncContextManager[Client]]
+type Connect = Callable[[str], AbstractAsyncContextManager[Client]]
 """Opens a client of a namespace."""
 
 PAUSED = "jobs are restored paused, and without the changes that were queued: see `holdfast job list`"

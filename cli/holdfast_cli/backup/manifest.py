@@ -221,7 +221,7 @@ def _parsing() -> Iterator[None]:
         yield
     except NotAuthenticError:
         raise ValueError("was changed by someone without its key") from None
-    except (ValueError, KeyError, TypeError, RecursionError, json_format.ParseError, DecodeError):
+    except ValueError, KeyError, TypeError, RecursionError, json_format.ParseError, DecodeError:
         raise ValueError("is truncated, damaged, or does not belong to a Holdfast backup") from None
 
 

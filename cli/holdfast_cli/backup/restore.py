@@ -169,7 +169,7 @@ async def _run(steps: _Steps, work: _Work, show: Show, notes: list[str]) -> None
     """Runs the restore. If it fails it prints the notes, because a retry finds the settings replaced."""
     try:
         await steps.run(work, show)
-    except (CommandError, asyncio.CancelledError):
+    except CommandError, asyncio.CancelledError:
         for text in notes:
             note(text)
         raise

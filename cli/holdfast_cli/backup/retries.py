@@ -8,7 +8,6 @@ import random
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from typing import TypeVar
 
 from holdfast._admin.connection import Connection
 from holdfast._admin.failures import UnansweredError
@@ -26,10 +25,9 @@ ELECTION_S = 3.0
 POLICY = replace(
     retry.PERSISTENT, disk_full_timeout_ms=retry.DEFAULT.disk_full_timeout_ms, pause_ms_max=500.0
 )
-T = TypeVar("T")
 
 
-async def with_retries(
+async def with_retries[T](
     admin: Connection, step: Callable[[int], Awaitable[T]], *, is_first: bool = False
 ) -> T:
     """Calls `step` with the attempt number, and retries while its failure may be transient.

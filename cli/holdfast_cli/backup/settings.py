@@ -149,7 +149,7 @@ def _check_fit(name: str, kept: Namespace, records: Iterable[pb.Records]) -> Non
     keys = size_bytes = 0
     for some in records:
         keys += len(some.places)
-        size_bytes += sum(map(counted_bytes, some.places, some.records))
+        size_bytes += sum(map(counted_bytes, some.places, some.records, strict=False))
     if 0 < kept.limits.bytes < size_bytes or 0 < kept.limits.keys < keys:
         raise error(
             Reason.CONDITION_FAILED,

@@ -20,7 +20,7 @@ import zlib
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 import fsspec
 from fsspec.implementations.local import LocalFileSystem
@@ -43,7 +43,6 @@ _FOLDER: Final = re.compile(r"(.+)-([0-9]{8}T[0-9]{6}\.[0-9]{3})Z")
 # These stores have no folders, and `makedirs` would create a misspelt bucket.
 _WITH_BUCKETS: Final = re.compile(r"(s3a?|gc?s|az|abfss?)://")
 _OURS: Final = re.compile(r"shard-[0-9]+\.(gz|enc)|manifest\.json(\.new)?|running\.lock")
-T = TypeVar("T")
 
 
 class DamagedBackupError(CommandError):
@@ -170,7 +169,7 @@ class Folder:
             )
         return self._decoded(lambda data: Manifest.decode(data, self.key))
 
-    def _decoded(self, decode: Callable[[bytes], T]) -> T:
+    def _decoded[T](self, decode: Callable[[bytes], T]) -> T:
         if not self.is_complete():
             raise DamagedBackupError(
                 f"{self.shown} has no {MANIFEST}: it is unfinished, or was copied in part"
@@ -245,7 +244,7 @@ class Folder:
                             yield records
             except FileNotFoundError:
                 raise DamagedBackupError(f"{where} is missing") from None
-            except (EOFError, gzip.BadGzipFile, zlib.error, WireError):
+            except EOFError, gzip.BadGzipFile, zlib.error, WireError:
                 raise DamagedBackupError(f"{where} is truncated or damaged") from None
             except NotAuthenticError:
                 raise DamagedBackupError(

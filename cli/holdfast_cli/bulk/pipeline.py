@@ -114,7 +114,7 @@ class Pipeline:
                 content = json.loads(saved)
                 self.position, self._cluster = content[self._job], content.get("cluster", "")
                 self.began_ms = int(content.get("began_ms", 1))
-            except (ValueError, LookupError, TypeError):
+            except ValueError, LookupError, TypeError:
                 message = f"{state} belongs to another source or target, or the file has changed: remove it"
                 raise CommandError(message) from None
         self.has_resumed = self.position is not None

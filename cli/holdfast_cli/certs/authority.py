@@ -184,7 +184,7 @@ class Authority:
                 f"there is no {self.key_file}: give the folder of the CA with --dir, or make a CA with"
                 " `holdfast certs ca`"
             ) from None
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise CommandError(f"{self.key_file} is not an unencrypted private key in PEM format") from None
         for ca in read(self.bundle):
             if ca.public_key() == key.public_key():

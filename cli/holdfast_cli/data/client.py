@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 from holdfast.errors import HoldfastError
@@ -23,7 +23,6 @@ from holdfast_cli.state_files import StateFile, exclusively, read_state, write_s
 if TYPE_CHECKING:
     from holdfast.client import Client
 
-Answer = TypeVar("Answer")
 
 LEVELS = [level.name.lower() for level in Level]
 
@@ -158,7 +157,7 @@ async def wait_until_stored(client: Client, key: str | bytes, revision: int) -> 
         raise CommandError(f"changed in the cluster, but not in the database: {error}", cause=error) from None
 
 
-def call_cluster(
+def call_cluster[Answer](
     options: Options, namespace: str, session_file: Path | None,
     call: Callable[[Client], Awaitable[Answer]], *, writes: bool = False,
 ) -> Answer:  # fmt: skip

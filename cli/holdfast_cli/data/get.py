@@ -127,5 +127,5 @@ def _is_new_file(output: IO[str]) -> bool:
     try:
         is_file = stat.S_ISREG(os.fstat(output.fileno()).st_mode)
         return is_file and not fcntl(output.fileno(), F_GETFL) & os.O_APPEND
-    except (OSError, ValueError):  # closed, or replaced by an object without a file
+    except OSError, ValueError:  # closed, or replaced by an object without a file
         return False

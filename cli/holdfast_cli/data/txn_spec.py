@@ -10,7 +10,7 @@ import base64
 import re
 from collections.abc import Callable, Iterable
 from difflib import get_close_matches
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import click
 from holdfast import Compare, Step
@@ -20,8 +20,6 @@ from holdfast_cli.data.json_document import Path, path_text
 from holdfast_cli.files.rows import Number, decode_base64, json_text, ttl_ms_of
 from holdfast_cli.output import BASE64, bytes_field, parse_bytes
 from holdfast_cli.parameters import parse_ttl
-
-Made = TypeVar("Made", Compare, Step)
 
 _WHOLE = re.compile(r"-?[0-9]+\Z")
 _SHOWN = 60
@@ -206,7 +204,7 @@ def _check_name(path: Path, name: str, allowed: Iterable[str]) -> None:
     raise SpecError((*path, name), f"unknown field; {advice}")
 
 
-def _checked(path: Path, make: Callable[..., Made], **arguments: Any) -> Made:
+def _checked[Made: (Compare, Step)](path: Path, make: Callable[..., Made], **arguments: Any) -> Made:
     try:
         return make(**arguments)
     except HoldfastError as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 from holdfast._shared.documents import patches
@@ -42,7 +42,6 @@ if TYPE_CHECKING:
     from holdfast._admin.methods import Admin
     from holdfast.devices import Changes, Device, Devices, Updated
 
-T = TypeVar("T")
 
 LINE_CHARS_MAX = 1000
 _FILE = click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True)
@@ -117,13 +116,13 @@ _if_version = click.option(
 )
 
 
-def _call_devices(
+def _call_devices[T](
     options: Options, namespace: str, call: Callable[[Devices], Awaitable[T]], *, writes: bool = False
 ) -> T:
     return call_cluster(options, namespace, None, lambda client: call(client.devices), writes=writes)
 
 
-def _existing(value: T | None, device: str, namespace: str) -> T:
+def _existing[T](value: T | None, device: str, namespace: str) -> T:
     if not value:
         message = f"namespace {namespace} has no device {device!r}"
         if syntax_hints.is_like_several(device):

@@ -191,7 +191,7 @@ def _read_point(file: Path) -> str | None:
     content = read_state(file)
     try:
         return None if content is None else str(json.loads(content)["fleet_point"])
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         raise CommandError(f"{file} is not the position of a `device watch`: use another file") from None
 
 

@@ -23,7 +23,7 @@ class _AbandonedError(Exception):
     """Raised in the reader thread when nobody consumes the rows any more."""
 
 
-async def batches(file: OpenFile) -> AsyncGenerator[Batch, None]:
+async def batches(file: OpenFile) -> AsyncGenerator[Batch]:
     """Yields the file's rows in batches.
 
     A batch ends where the next read might block, so rows never wait for later ones. A read error is raised

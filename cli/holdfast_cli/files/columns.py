@@ -11,11 +11,10 @@ import difflib
 import re
 import unicodedata
 from collections.abc import Sequence
-from typing import Final, Generic, Literal, NamedTuple, TypeVar
+from typing import Final, Literal, NamedTuple
 
 from holdfast._shared.row_errors import RowError
 
-Place = TypeVar("Place")
 # How to read text that begins with `base64:`. It is decoded, kept as it is, or refused as ambiguous.
 Base64Text = Literal["bytes", "text", "refused"]
 Field = Literal["key", "key_b64", "value", "value_b64", "ttl", "ttl_ms"]
@@ -62,7 +61,7 @@ _NUMBERED: Final = re.compile(r"(column|col|field|spalte)\d\Z")
 _CONSUL: Final = {"key", "value", "flags"}
 
 
-class Columns(NamedTuple, Generic[Place]):
+class Columns[Place](NamedTuple):
     """The location of each field in a row: an index in a table, or a name in JSON.
 
     A location is None if the file has no such field. `unknown` lists the names of the unused columns.
@@ -113,7 +112,7 @@ def _words(name: str) -> str:
     return re.sub(r"[\W_]+|(?<=[a-z])(?=[A-Z])", " ", name).strip().casefold()
 
 
-def find_columns(names: Sequence[str], places: Sequence[Place]) -> Columns[Place]:
+def find_columns[Place](names: Sequence[str], places: Sequence[Place]) -> Columns[Place]:
     """Finds the key, value and TTL columns by name. Raises RowError if a name is ambiguous.
 
     Args:

@@ -77,5 +77,5 @@ def size_of(source: BinaryIO) -> int | None:
     """Returns the size of a regular file, or None for a pipe or an empty file."""
     try:
         return os.fstat(source.fileno()).st_size or None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None

@@ -109,7 +109,7 @@ def decode_base64(text: Any, field: str) -> bytes:
     """Decodes strict base64, or raises a RowError that names `field`."""
     try:
         return base64.b64decode(text, validate=True)
-    except (binascii.Error, TypeError, ValueError):
+    except binascii.Error, TypeError, ValueError:
         raise RowError(f"{field}: not base64", repr(text)[:80]) from None
 
 

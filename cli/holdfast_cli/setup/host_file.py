@@ -79,7 +79,7 @@ def read(path: Path) -> dict[str, bytes]:
                 if content is None or entry.size > FILE_BYTES_MAX:
                     raise KeyError(name)  # noqa: TRY301 - the same message as for a missing file
                 files[name] = content.read()
-    except (tarfile.TarError, KeyError):
+    except tarfile.TarError, KeyError:
         raise CommandError(
             f"{path} is not a file from `holdfast cluster prepare`, which has {', '.join(MODES)} of at most"
             " 1 MiB each: copy it again"

@@ -108,7 +108,7 @@ def _journal_since(moment: float) -> str:
     try:
         _run("journalctl", "--sync")
         return _run("journalctl", "--quiet", "--output=cat", f"--unit={UNIT.stem}", f"--since=@{moment:.3f}")
-    except (CommandError, OSError):
+    except CommandError, OSError:
         return ""
 
 

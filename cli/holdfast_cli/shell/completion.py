@@ -74,7 +74,7 @@ class ShellCompleter(Completer):
 
     async def get_completions_async(
         self, document: Document, complete_event: CompleteEvent
-    ) -> AsyncGenerator[Completion, None]:
+    ) -> AsyncGenerator[Completion]:
         """Yields the completions for the word before the cursor when the user presses Tab."""
         line = document.current_line_before_cursor
         words, last = split_line(line)
@@ -134,7 +134,7 @@ class ShellCompleter(Completer):
         try:
             async with asyncio.timeout(LIMIT_S):
                 return await self._interpreter.connection.client(LIMIT_S)
-        except (HoldfastError, TimeoutError):
+        except HoldfastError, TimeoutError:
             return None
 
     async def _of_cluster(

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from holdfast._admin.clients import client_of
 from holdfast.client import Client
@@ -17,8 +17,6 @@ from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.types import Level
 
 from holdfast_cli.commands import Options
-
-T = TypeVar("T")
 
 
 class SharedConnection:
@@ -31,7 +29,7 @@ class SharedConnection:
         self._opened = AsyncExitStack()
         self._connecting = asyncio.Lock()
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine to its end. Ctrl-C cancels it and raises KeyboardInterrupt."""
         return self._runner.run(work)
 

@@ -24,7 +24,7 @@ from holdfast_cli.files.opening import FileOptions, open_file
 from holdfast_cli.files.repeats import Repeats
 from holdfast_cli.files.rows import BadRow, Row
 
-Pages = AsyncGenerator[Page, None]
+Pages = AsyncGenerator[Page]
 
 
 async def of_file(

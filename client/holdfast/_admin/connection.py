@@ -21,7 +21,7 @@ import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 from grpc import StatusCode
 
@@ -56,7 +56,6 @@ _POLICY: Final = retry.Policy(repeats_unknown=False, election_wait_ms=0.0)
 
 _MAJORITY: Final = ((wire.MAJORITY_METADATA, "1"),)
 _UPGRADE_METHODS: Final = (Admin.get_upgrade, Admin.finalize_upgrade)
-T = TypeVar("T")
 
 NEEDS_DIRECT: Final = (
     "This needs a direct connection to the node, and its address cannot be reached from here"
@@ -203,7 +202,9 @@ class Connection(Admin):
             max(0.0, HEDGE_S - self._links.connecting_s(each)) if each in quickly else self.silence_s
             for each in self._given
         )
-        results = await asyncio.gather(*map(self.identify, self._given, limits_s), return_exceptions=True)
+        results = await asyncio.gather(
+            *map(self.identify, self._given, limits_s, strict=False), return_exceptions=True
+        )
         answers = zip(self._given, results, strict=True)
         return {address: each for address, each in answers if isinstance(each, Identity)}
 
@@ -370,7 +371,7 @@ class Connection(Admin):
                 self._address_book.connected_at = system.monotonic()
                 return method.response.FromString(answer)
 
-    async def _first(
+    async def _first[T](
         self, left: list[str], attempt: Callable[[str], Awaitable[T]], failures: Failures, timeout_s: float
     ) -> tuple[str, T] | None:
         """Returns the first address at which the attempt succeeds, and its result.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from holdfast._shared import system
 from holdfast._shared.network.transport_error import TransportError
@@ -14,10 +14,8 @@ HEDGE_S: Final = 0.25
 RETRY_S: Final = 2.0
 """The delay before an address that refused the connection is retried while another is silent."""
 
-T = TypeVar("T")
 
-
-class Hedge(Generic[T]):
+class Hedge[T]:
     """Finds the first address at which an attempt succeeds."""
 
     def __init__(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar, overload
 
 from google.protobuf.message import Message
 
@@ -38,7 +38,7 @@ class BoundMethod(Protocol[_Request_contra, _Response_co]):
     ) -> Coroutine[Any, Any, _Response_co]: ...
 
 
-class Method(Generic[Request, Response]):
+class Method[Request: Message, Response: Message]:
     """A unary method of a service."""
 
     def __init__(self, request: type[Request], response: type[Response]) -> None:

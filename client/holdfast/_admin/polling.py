@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from holdfast._admin.failures import HandshakeError
 from holdfast._shared import retry, system
@@ -17,10 +17,8 @@ UNANSWERED_S_MAX: Final = 60.0
 This is longer than any election, so that a wait survives a change of the placement leader.
 """
 
-T = TypeVar("T")
 
-
-async def poll(
+async def poll[T](
     read: Callable[[], Awaitable[T]],
     has_ended: Callable[[T], bool],
     on_outage: Callable[[HoldfastError], None] = lambda _: None,
@@ -53,6 +51,6 @@ async def poll(
         await asyncio.sleep(POLL_S)
 
 
-async def until_answered(call: Callable[[], Awaitable[T]]) -> T:
+async def until_answered[T](call: Callable[[], Awaitable[T]]) -> T:
     """Retries an idempotent call while nodes restart or elect a leader. Raises as `poll` does."""
     return await poll(call, lambda _: True)

@@ -106,7 +106,11 @@ async def nodes(admin: Connection, *, with_disks: bool = False) -> tuple[list[pb
     If `with_disks` is set, the nodes also include `disk` and `runs`.
     """
     listing = admin.list_nodes(pb.ListNodesRequest())
-    answer, own = await asyncio.gather(listing, _own_states(admin)) if with_disks else (await listing, {})
+    own: dict[int, pb.Node] = {}
+    if with_disks:
+        answer, own = await asyncio.gather(listing, _own_states(admin))
+    else:
+        answer = await listing
     await admin.record_nodes({node.id: node.address for node in answer.nodes if node.address})
     for node in answer.nodes:
         node.MergeFrom(own.get(node.id, pb.Node()))

@@ -10,19 +10,14 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import wraps
 from types import TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Self
 
 from holdfast._blocking.loop_thread import LoopThread
 from holdfast._shared.protocol.argument_types import real
 from holdfast.errors import ClientUnusableError
 
-P = ParamSpec("P")
-T = TypeVar("T")
-W = TypeVar("W")
-Inner = TypeVar("Inner")
 
-
-class Adapter(Generic[Inner]):
+class Adapter[Inner]:
     """The blocking form of an asyncio object."""
 
     def __init__(self, thread: LoopThread, inner: Inner, owner: object = None) -> None:
@@ -30,7 +25,7 @@ class Adapter(Generic[Inner]):
         self._inner = inner
         self._owner = owner  # keeps the blocking client alive: its loop stops when it is garbage-collected
 
-    def _call(self, function: Callable[[], T]) -> T:
+    def _call[T](self, function: Callable[[], T]) -> T:
         """Runs a plain function on the client's event loop, and returns its result."""
 
         async def work() -> T:
@@ -39,7 +34,7 @@ class Adapter(Generic[Inner]):
         return self._thread.run(work())
 
 
-def blocking(
+def blocking[Inner, **P, T](
     method: Callable[Concatenate[Inner, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Adapter[Inner], P], T]:
     """Turns a coroutine method into a blocking method."""
@@ -51,7 +46,7 @@ def blocking(
     return call
 
 
-def iterating(
+def iterating[Inner, **P, T](
     method: Callable[Concatenate[Inner, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[Adapter[Inner], P], Iterator[T]]:
     """Turns a method that returns an async iterator into one that returns a blocking iterator."""
@@ -65,7 +60,7 @@ def iterating(
     return call
 
 
-def opening(
+def opening[Inner, **P, W, T](
     method: Callable[Concatenate[Inner, P], W], adapt: Callable[[Any, W], T]
 ) -> Callable[Concatenate[Adapter[Inner], P], T]:
     """Turns a method that opens a watch into one that returns the blocking `adapt(self, watch)`."""
@@ -77,11 +72,11 @@ def opening(
     return call
 
 
-async def _next(items: AsyncIterator[T]) -> T | None:
+async def _next[T](items: AsyncIterator[T]) -> T | None:
     return await anext(items, None)
 
 
-class WatchAdapter(Adapter[Any], Generic[T]):
+class WatchAdapter[T](Adapter[Any]):
     """The blocking form of a watch with items of type T."""
 
     def next(self, timeout_s: float | None = None) -> T | None:

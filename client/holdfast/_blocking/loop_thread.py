@@ -11,13 +11,12 @@ import threading
 import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from holdfast._process import fork_guard, fork_locks, green_threads
 from holdfast._process.home_loop import CLOSED
 from holdfast.errors import ClientUnusableError, Reason
 
-T = TypeVar("T")
 Close = Callable[[], Coroutine[Any, Any, None]]
 
 # How long the loop of a client that was never closed keeps running.
@@ -77,7 +76,7 @@ class LoopThread:
                     self._loop.run_until_complete(self._loop.shutdown_asyncgens())
                     self._loop.close()
 
-    def _wait(self, for_loop: Callable[[], T]) -> T:
+    def _wait[T](self, for_loop: Callable[[], T]) -> T:
         """Runs the blocking call `for_loop`, releasing the lock `turn` meanwhile if this thread holds it.
 
         A signal handler may use the client while its thread holds that lock, which the loop then needs.
@@ -93,7 +92,7 @@ class LoopThread:
                 self.turn.acquire()
         return for_loop()
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine on the loop and returns its result."""
         # A concurrent future would hold a lock that the loop needs, while a signal handler waits for it.
         ended: queue.SimpleQueue[asyncio.Task[T]] = queue.SimpleQueue()
@@ -125,7 +124,7 @@ class LoopThread:
             raise concurrent.futures.CancelledError
         return task.result()
 
-    async def run_for_task(self, work: Coroutine[Any, Any, T]) -> T:
+    async def run_for_task[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine on this loop and awaits it from another loop, without blocking that loop."""
         outcome: concurrent.futures.Future[T] = concurrent.futures.Future()
 
@@ -193,7 +192,7 @@ class LoopThread:
         self._closing.add_done_callback(lambda _: self._loop.stop())
 
 
-def _get_interruptibly(items: queue.SimpleQueue[T]) -> T:
+def _get_interruptibly[T](items: queue.SimpleQueue[T]) -> T:
     """Waits for an item. On Windows it polls, because Ctrl-C cannot interrupt the wait there."""
     while sys.platform == "win32":
         with suppress(queue.Empty):

@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import AbstractContextManager, nullcontext
 from itertools import chain
-from typing import Final, TypeVar
+from typing import Final
 
 from holdfast._bulk.ranges import Backend
 from holdfast._session.binding import Binding
@@ -34,7 +34,6 @@ from holdfast.errors import HoldfastError, InvalidError, Reason, SomeFailedError
 from holdfast.shardmap import ShardMap
 from holdfast.types import Outcome, PutResult, Reading
 
-T = TypeVar("T")
 Items = Mapping[str, str | bytes] | Mapping[bytes, str | bytes] | Iterable[tuple[str | bytes, str | bytes]]
 
 IN_FLIGHT_MAX: Final = 1024  # eight full frames; more would only wait in the client
@@ -99,7 +98,7 @@ def span(backend: Backend, name: str, namespace: str) -> AbstractContextManager[
     return tracer.span(name, namespace) if tracer is not None and tracer.lacks_span() else nullcontext()
 
 
-async def run_all(
+async def run_all[T](
     backend: Backend,
     namespace: str,
     operations: Sequence[tuple[bytes, Kind]],
@@ -131,7 +130,7 @@ async def run_all(
     return _results(outcomes, order, has_effect=level == WRITE)
 
 
-async def _run_in_order(
+async def _run_in_order[T](
     backend: Backend,
     namespace: str,
     operations: Sequence[tuple[bytes, Kind]],
@@ -265,7 +264,7 @@ def _submit(
         return failed
 
 
-def _results(as_sent: Sequence[T | HoldfastError], order: Sequence[int], *, has_effect: bool) -> list[T]:
+def _results[T](as_sent: Sequence[T | HoldfastError], order: Sequence[int], *, has_effect: bool) -> list[T]:
     """Returns the results in the caller's order, or raises SomeFailedError if any operation failed."""
     outcomes = list(as_sent)
     for position, outcome in zip(order, as_sent, strict=True):

@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Coroutine
 from dataclasses import dataclass
-from typing import Any, Final, NoReturn, Protocol, TypeVar
+from typing import Any, Final, NoReturn, Protocol
 
 from holdfast._session.call import WRITE, Answer, Call
 from holdfast._session.seen import Seen
@@ -27,8 +27,6 @@ from holdfast.keys import KeyRange
 from holdfast.shardmap import ShardMap
 from holdfast.types import Item, Level, Page
 from holdfast.units import EVERYWHERE, ORDERED
-
-T = TypeVar("T")
 
 MAP_CHANGES_MAX: Final = 16  # how often the map may change under one request before it fails
 TIMEOUT_S_MIN: Final = 0.001
@@ -57,7 +55,7 @@ class Backend(Protocol):
         make: type[Call] = Call,
     ) -> asyncio.Future[Answer]: ...
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]: ...
+    def spawn[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]: ...
 
     def clock_ms(self) -> float: ...
 
@@ -247,7 +245,7 @@ def _map_keeps_changing(times: int) -> HoldfastError:
 class ItemIterator(AsyncIterator[Item]):
     """An async iterator over scanned items that raises a helpful error if it is used like a list."""
 
-    def __init__(self, items: AsyncGenerator[Item, None]) -> None:
+    def __init__(self, items: AsyncGenerator[Item]) -> None:
         self._items = items
 
     def __aiter__(self) -> AsyncIterator[Item]:  # noqa: PYI034 - saves `async for` one call for each item

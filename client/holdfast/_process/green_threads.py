@@ -10,7 +10,6 @@ import _thread
 import asyncio
 import select
 import selectors
-import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -73,11 +72,11 @@ def keep_loop_private() -> None:
 def _exchange(loop: Any, task: Any) -> tuple[Any, Any]:
     """Sets the running loop and task of the OS thread, and returns the previous ones."""
     earlier_loop, earlier_task = asyncio._get_running_loop(), None
-    swap = vars(asyncio.tasks)["_swap_current_task"] if sys.version_info >= (3, 14) else None
-    if swap and earlier_loop is not None:  # before 3.14 the running task is kept for each loop
+    swap = vars(asyncio.tasks)["_swap_current_task"]
+    if earlier_loop is not None:
         earlier_task = swap(earlier_loop, None)
     asyncio._set_running_loop(loop)
-    if swap and loop is not None:
+    if loop is not None:
         swap(loop, task)
     return earlier_loop, earlier_task
 

@@ -24,7 +24,7 @@ import math
 import random
 import sys
 from collections.abc import Coroutine, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from holdfast._process import fork_guard
 from holdfast._session import unary
@@ -60,7 +60,6 @@ from holdfast.units import EVERYWHERE
 if TYPE_CHECKING:
     from holdfast._session.tracing import Tracer
 
-T = TypeVar("T")
 
 CONNECT_PAUSE_S: Final = 0.25  # between two searches for replicas without a stream
 FIRST_PAUSE_S: Final = 0.15  # between two rounds over the endpoints, until the first connection
@@ -205,7 +204,7 @@ class Session:
             raise error(Reason.STOPPED, "the client is closed")
         self.process.check()
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Runs `work` in the background. It is cancelled when the session closes."""
         task = self._loop.create_task(work, context=self.tracer.background() if self.tracer else None)
         self._tasks.add(task)

@@ -5,15 +5,12 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 from holdfast._shared import retry
 from holdfast.errors import HoldfastError, Reason, error
 
-T = TypeVar("T")
 
-
-async def call_any(
+async def call_any[T](
     addresses: Sequence[str] | Callable[[], Sequence[str]],
     send: Callable[[str, float], Awaitable[T]],
     policy: retry.Policy,

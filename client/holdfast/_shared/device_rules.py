@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import types_pb2
@@ -40,7 +40,8 @@ class DeviceRules(NamedTuple):
 
     def message(self) -> types_pb2.DeviceRules | None:
         table = self.table and types_pb2.OwningTable(**self.table._asdict())
-        return types_pb2.DeviceRules(**self._asdict() | {"table": table}) if any(self) else None
+        fields: dict[str, Any] = self._asdict() | {"table": table}
+        return types_pb2.DeviceRules(**fields) if any(self) else None
 
     @classmethod
     def of(cls, message: types_pb2.DeviceRules) -> DeviceRules:

@@ -42,7 +42,7 @@ def record_in(value: bytes) -> DeviceRecord | None:
         return None
     try:
         record = DeviceRecord.FromString(unpacked(value))
-    except (DecodeError, zlib.error):
+    except DecodeError, zlib.error:
         return None
     return record if record.created_ms else None
 

@@ -26,7 +26,7 @@ if hasattr(time, "clock_gettime"):
     # On macOS the raw clock is mach_continuous_time. On Linux the raw clock stops during a suspension.
     _NAMES = ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC_RAW", "CLOCK_MONOTONIC")
     elapsed = partial(time.clock_gettime, next(getattr(time, name) for name in _NAMES if hasattr(time, name)))
-else:  # Windows: before Python 3.13, its `time.monotonic` moves in steps of 16 ms
+else:  # Windows
     elapsed = time.perf_counter
 
 wall: Callable[[], float] = time.time

@@ -318,7 +318,7 @@ class _PeekableReader(io.RawIOBase):
             return self._file.has_more(within_s)
         try:
             return bool(select.select([self._file.fileno()], [], [], within_s)[0])
-        except (OSError, ValueError):  # not a file of the system, or Windows
+        except OSError, ValueError:  # not a file of the system, or Windows
             return True
 
     def _next(self, size: int) -> bytes:

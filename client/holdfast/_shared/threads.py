@@ -7,12 +7,10 @@ import contextlib
 import contextvars
 import threading
 from collections.abc import Callable
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-async def in_new_thread(function: Callable[[], T]) -> T:
+async def in_new_thread[T](function: Callable[[], T]) -> T:
     """Runs a function in a new thread with a copy of the context. Cancellation does not stop the thread.
 
     Unlike an executor's, the thread is a daemon: a call that hangs does not keep the program from ending.

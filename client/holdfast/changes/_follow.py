@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from itertools import count, pairwise
-from typing import Final, TypeVar
+from typing import Final
 
 from holdfast._shared import retry
 from holdfast._shared.consumers import READER
@@ -31,7 +31,6 @@ from holdfast.units import EVERYWHERE
 
 log = logging.getLogger("holdfast.changes")
 
-T = TypeVar("T")
 
 PAUSE_MS_MAX: Final = 1000.0
 PAGES_BYTES: Final = 8 << 20
@@ -76,10 +75,6 @@ class Follower:
 
         Raises the first error from any range.
         """
-        # In Python 3.11.2, a TaskGroup that fails breaks all later timeouts of its task, here the caller's.
-        return await asyncio.create_task(self._run())
-
-    async def _run(self) -> int:
         try:
             async with self._renewing:
                 if self.reader:
@@ -200,7 +195,7 @@ class Follower:
             await self.call_with_retries(partial(self.confirm, *handled))
             self._end_renewal(handled)
 
-    async def call_with_retries(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def call_with_retries[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Retries a call for as long as the cluster is not available. With `once` it fails instead."""
         for attempt in count(1):
             try:

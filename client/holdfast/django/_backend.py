@@ -14,7 +14,7 @@ from collections import defaultdict
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from functools import wraps
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final
 
 from django.core.cache.backends.base import (
     DEFAULT_TIMEOUT,
@@ -56,8 +56,6 @@ from holdfast.patterns._outages.shards import WaitPolicy
 from holdfast.patterns._transactions import django_db, unconfirmed
 from holdfast.patterns._transactions.failures import Failure
 
-P = ParamSpec("P")
-T = TypeVar("T")
 Version = int | None
 
 # The session that `cached_db` is loading from the database. Requests may share a backend object.
@@ -119,7 +117,7 @@ def alias_of(options: Options, key_prefix: str) -> Alias:
         raise misconfigured(error.message) from error
 
 
-def _both(
+def _both[**P, T](
     method: Callable[Concatenate[HoldfastCache, Caller, P], Coroutine[Any, Any, T]],
 ) -> tuple[
     Callable[Concatenate[HoldfastCache, P], T],
@@ -213,7 +211,7 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
             and type(self.key_prefix) is str
         )
 
-    async def _making_keys(self, caller: Caller, keys: Iterable[Any], make: Callable[[], T]) -> T:
+    async def _making_keys[T](self, caller: Caller, keys: Iterable[Any], make: Callable[[], T]) -> T:
         """Calls `make`, in Django's thread if making these keys may run the application's code."""
         if isinstance(caller, ThreadCaller) or (are_scalars(keys) and not self._has_custom_keys()):
             return make()

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from holdfast._shared.cached_values import CLAIM_MS, LOADING, PLACEHOLDER_MS
 from holdfast._shared.protocol.arguments import TTL_MS_MIN, Compare, Step
@@ -26,8 +26,6 @@ from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import AT_ONCE, Scope
 from holdfast.patterns._outages.shards import WaitPolicy, is_outage
 from holdfast.types import Level, Reading
-
-T = TypeVar("T")
 
 PAGE_KEYS: Final = 500
 NOT_AN_INT64: Final = object()
@@ -224,7 +222,7 @@ class Throttles(Store):
         return await cluster.attempt(key, put, self.limit_s, wait_policy=self.wait_policy) is not None
 
 
-async def together(calls: Iterable[Callable[[], Coroutine[Any, Any, T]]]) -> list[T]:
+async def together[T](calls: Iterable[Callable[[], Coroutine[Any, Any, T]]]) -> list[T]:
     """Runs the calls concurrently, `AT_ONCE` at a time, and returns their results in order.
 
     If one raises, the others still run, so that every delete is at least retried.

@@ -16,7 +16,7 @@ import zlib
 from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from datetime import timedelta
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 from urllib.parse import quote
 
 from asgiref.sync import sync_to_async
@@ -31,8 +31,6 @@ from holdfast.patterns._arguments import SUFFIX_BYTES
 from holdfast.patterns._outages.callers import Caller, ThreadCaller
 from holdfast.patterns._outages.shards import logged_cache_key
 from holdfast.types import Reading
-
-T = TypeVar("T")
 
 log = logging.getLogger("holdfast.django")
 
@@ -86,7 +84,7 @@ def dumps(value: Any, key: bytes) -> bytes | None:
     return data
 
 
-async def in_django_thread(function: Callable[[], T]) -> T:
+async def in_django_thread[T](function: Callable[[], T]) -> T:
     """Calls a function in the thread where Django's async cache methods run synchronous code.
 
     That is the thread of the current request, which has its database connections and thread-local state.
@@ -116,7 +114,7 @@ def is_plain_data(value: object) -> bool:
     """Returns whether the value holds only scalars and built-in containers, which any thread can pickle."""
     try:
         _PlainPickler(io.BytesIO(), protocol=5).dump(value)
-    except (pickle.PicklingError, RecursionError):
+    except pickle.PicklingError, RecursionError:
         return False
     return True
 

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import timedelta
-from typing import TypeVar
 from uuid import UUID
 
 from holdfast._shared.protocol.argument_types import invalid, octets, real, whole, wrong_type
 from holdfast._shared.protocol.arguments import TTL_MS_MAX, TTL_MS_MIN
 from holdfast.keys import KEY_BYTES_MAX
 
-T = TypeVar("T")
 Seconds = float | timedelta
 Key = str | bytes | int | UUID
 SUFFIX_BYTES = 24  # reserved at the end of a key for the name of a lease, a permit or a limit
@@ -33,7 +31,7 @@ def count(given: int, field: str, most: int) -> int:
     return int(given)
 
 
-def listed(keys: Iterable[T]) -> list[T]:
+def listed[T](keys: Iterable[T]) -> list[T]:
     if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
         raise wrong_type("keys", "a list of keys", keys, "[key]")
     return list(keys)

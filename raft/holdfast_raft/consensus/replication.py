@@ -252,7 +252,7 @@ class Replication:
             return
         try:
             sending = SnapshotSender(self._node.store.open(info), info)
-        except (SnapshotDamaged, OSError):
+        except SnapshotDamaged, OSError:
             logger.exception("group %d: the snapshot cannot be sent; taking a new one", group.id)
             self._replace_snapshot(progress)
             return
@@ -270,7 +270,7 @@ class Replication:
         group = self._group
         try:
             chunk = sending.next_chunk(group.commit_index)
-        except (SnapshotDamaged, OSError):
+        except SnapshotDamaged, OSError:
             logger.exception("group %d: the snapshot is damaged; taking a new one", group.id)
             self._stop_sending(peer)
             self._replace_snapshot(progress)

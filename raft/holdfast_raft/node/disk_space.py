@@ -261,7 +261,7 @@ class DiskSpace:
     def _sizes_of(self, group: int) -> _Sizes:
         try:
             info = self._node.store.latest(group)
-        except (SnapshotDamaged, OSError):
+        except SnapshotDamaged, OSError:
             info = None
         last, known = info.bytes if info else 0, self.image_bytes(group)
         return _Sizes(last, last + self._wal.log_bytes(group) if known is None else known)

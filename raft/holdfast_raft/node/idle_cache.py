@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Generic, TypeVar
 
 from holdfast_raft.node.sleep import IdlePeriod
 
-T = TypeVar("T")
 
-
-class IdleCache(Generic[T]):
+class IdleCache[T]:
     """Caches a value for each sleeping group. `derive` computes a group's current value."""
 
     def __init__(self, derive: Callable[[int], T]) -> None:

@@ -116,7 +116,7 @@ def allow_many_files() -> None:
 def allow_stopped_children() -> None:
     """Keeps asyncio from taking a stopped child for one that has ended, and blocking its loop to reap it.
 
-    The waitid of macOS also returns for a stopped child. Python 3.14 uses it wherever it exists.
+    The waitid of macOS also returns for a stopped child. Python uses it wherever it exists.
     """
     if IS_MACOS:
         vars(os).pop("waitid", None)
@@ -167,7 +167,7 @@ def unread_bytes(connection: socket.socket) -> int:
     """Returns the bytes in the kernel's receive buffer, or 0 if the socket is closed."""
     try:
         return int.from_bytes(fcntl.ioctl(connection.fileno(), termios.FIONREAD, bytes(4)), sys.byteorder)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
 
 

@@ -100,7 +100,7 @@ async def ask_peer(rules: HandshakeRules, address: str, peer: int = 0) -> Goodby
         stream.write(encode_hello(rules.greeting(QUERY_EPOCH, peer)))
         async with asyncio.timeout(handshake_rules.HANDSHAKE_SECONDS):
             answer = decode_greeting(await stream.first_envelope())
-    except (OSError, WireError):  # includes TimeoutError
+    except OSError, WireError:  # includes TimeoutError
         return None
     finally:
         if stream is not None:

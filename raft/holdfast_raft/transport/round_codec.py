@@ -49,7 +49,7 @@ def read_round(data: bytes) -> ReadRound:
     """Decodes a ReadRound. Raises WireError if it is malformed."""
     try:
         nonce, count, *rows = struct.unpack(f"<{len(data) // NUMBER_BYTES}Q", data)
-    except (struct.error, ValueError):
+    except struct.error, ValueError:
         raise WireError(f"a read round of {len(data)} bytes") from None
     if count > len(rows) or count % 2 or len(rows) % 2:
         raise WireError("a read round with an incomplete row")
@@ -60,7 +60,7 @@ def read_reply(data: bytes) -> ReadRoundReply:
     """Decodes a ReadRoundReply. Raises WireError if it is malformed."""
     try:
         nonce, confirmed, others, *rows = struct.unpack(f"<{len(data) // NUMBER_BYTES}Q", data)
-    except (struct.error, ValueError):
+    except struct.error, ValueError:
         raise WireError(f"a reply to a read round of {len(data)} bytes") from None
     end = confirmed + others
     if end > len(rows) or others % 2 or (len(rows) - end) % 3:

@@ -123,9 +123,7 @@ class TlsSession:
     def _shake_hands(self) -> None:
         self._ssl.do_handshake()
         own = self._ssl.getpeercert(binary_form=True)
-        # Public from Python 3.13 on.
-        verified = self._ssl._sslobj.get_verified_chain() or ()  # type: ignore[attr-defined]
-        cas = (ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in verified[1:])
+        cas = self._ssl.get_verified_chain()[1:]
         self.chain = Chain(
             self._ssl.getpeercert() or {}, (own, *cas) if own else (), self._ssl.version() == "TLSv1.2"
         )

@@ -347,9 +347,8 @@ def copying_body(source: int) -> bytes:
 
 
 def parse_copying(body: bytes) -> int:
-    source: int
     (source,) = _SOURCE.unpack(body)
-    return source
+    return int(source)
 
 
 def hard_body(vote: int | None) -> bytes:

@@ -22,7 +22,7 @@ async def report(number, call, is_unary):
         else:
             async for message in call:
                 say(number, "message", message)
-    except (grpc.RpcError, asyncio.CancelledError):
+    except grpc.RpcError, asyncio.CancelledError:
         pass
     error = dict(tuple(await call.trailing_metadata())).get("holdfast-error-bin", b"")
     say(number, "status", (await call.code()).value[0], (await call.details() or "").encode(), error)

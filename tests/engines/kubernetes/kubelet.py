@@ -150,7 +150,7 @@ class Pod(threading.Thread):
             ports = {port["name"]: port["containerPort"] for port in self._container["ports"]}
             url = f"{request['scheme']}://{self.sandbox.address}:{ports[request['port']]}{request['path']}"
             return httpx.get(url, verify=False, timeout=probe["timeoutSeconds"]).is_success
-        except (AssertionError, subprocess.TimeoutExpired, httpx.TransportError):
+        except AssertionError, subprocess.TimeoutExpired, httpx.TransportError:
             return False
 
     def _terminate(self) -> None:

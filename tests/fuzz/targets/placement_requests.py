@@ -110,7 +110,7 @@ async def check(world: World, data: bytes) -> bool:
         request = kind.FromString(parts[-1])
         convert_text(request)
         await _HANDLERS[kind.__name__.removesuffix("Request")](leading, request)
-    except (DecodeError, HoldfastError):
+    except DecodeError, HoldfastError:
         return False
     await _HANDLERS["ExplainPlanning"](leading, None)
     assert state.digest()

@@ -57,7 +57,7 @@ def check(data: bytes) -> bool:
     parts = unpack(data)
     try:
         _DECODERS[sum(parts[0]) % len(_DECODERS)](parts[-1])
-    except (DecodeError, ValueError):
+    except DecodeError, ValueError:
         return False
     return True
 

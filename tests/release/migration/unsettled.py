@@ -78,7 +78,6 @@ def record_of(name: str) -> dict[str, Any]:
 
 def unpack(name: str, home: Path) -> None:
     with tarfile.open(STORED / f"{name}.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from Python 3.11.4
         archive.extractall(home)
 
 

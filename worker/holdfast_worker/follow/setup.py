@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from holdfast._admin.clients import admin_of, connected_cluster
@@ -16,8 +16,6 @@ from holdfast._shared.jobs.tables import Order, Settings, State, format_of
 from holdfast.v1.tables_pb2 import TablesReleaseRequest
 
 from holdfast_worker.procedures import ObstacleError, ProcedureError, RequestError, Tracker, UnfinishedError
-
-Record = TypeVar("Record")
 
 RELEASE_S: Final = 20.0
 PATIENCE_S: Final = 30.0
@@ -147,7 +145,7 @@ async def state_of(tracker: Tracker, job: Job) -> State:
     return _decoded(job, await tracker.jobs.state(job), State)
 
 
-def _decoded(job: Job, stored: dict[str, Any], form: type[Record]) -> Record:
+def _decoded[Record](job: Job, stored: dict[str, Any], form: type[Record]) -> Record:
     try:
         return msgspec.convert(stored, form)
     except msgspec.ValidationError as flaw:

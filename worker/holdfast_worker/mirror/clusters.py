@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 from holdfast._shared.jobs.entries import Entry
@@ -15,8 +15,6 @@ from holdfast_worker.mirror.access import NOT_COPIED, copy_access
 from holdfast_worker.mirror.groups import copy_groups
 from holdfast_worker.mirror.side import KIND, Settings, Side
 from holdfast_worker.procedures import ObstacleError, Tracker
-
-T = TypeVar("T")
 
 
 class Stored(NamedTuple):
@@ -76,7 +74,7 @@ class Clusters:
             return None
 
 
-async def for_all(calls: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+async def for_all[T](calls: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
     """Runs all calls concurrently to completion, then returns their results or raises the first error."""
     tasks = [asyncio.create_task(call) for call in calls]
     await asyncio.gather(*tasks, return_exceptions=True)

@@ -86,7 +86,7 @@ async def _keeps_up(source: Side, first: ChangePage) -> bool:
     try:
         for change in first.changes:
             await source.client.changes.wait(change.key, change.revision, timeout_s=1)
-    except (DeadlineError, RefusedError):
+    except DeadlineError, RefusedError:
         return False
     return bool(first.changes)
 

@@ -99,7 +99,7 @@ class Actions:
                     raise
                 if not retry.is_transient(error.reason) or self._now() >= give_up_at:
                     raise _rejection_of(error, address.device) from None
-            except (Rejected, RetryError):
+            except Rejected, RetryError:
                 raise
             except Exception:  # otherwise the broker would redeliver this request and end every attempt
                 log.exception("mqtt.defect device=%s", logged_device(address.device))

@@ -145,7 +145,7 @@ class Connection(asyncio.Protocol):
                 link, _ = await self._loop.create_connection(
                     lambda: self, broker.host, broker.port, ssl=context
                 )
-        except (ConnectionResetError, ssl.SSLEOFError):
+        except ConnectionResetError, ssl.SSLEOFError:
             raise self._error(_CLOSED_AT_ONCE) from None
         except (OSError, ValueError) as error:
             advice = ". Check tls_ca, tls_cert and tls_key" * isinstance(error, ssl.SSLError)
@@ -350,7 +350,7 @@ def _context_of(broker: Broker) -> ssl.SSLContext | None:
     if broker.tls is None:
         return None
     context = ssl.create_default_context(cafile=broker.tls.ca)
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # from Python 3.13; it refuses the CA of mosquitto-tls(7)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # it refuses the CA of mosquitto-tls(7)
     if broker.tls.cert:
         context.load_cert_chain(broker.tls.cert, broker.tls.key, password="")  # never prompt
     return context
@@ -360,5 +360,5 @@ def _name(kind: int, code: int) -> str:
     """Returns the name of a reason code in this kind of packet."""
     try:
         return str(ReasonCode(kind, identifier=code))
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return f"code {code}"

@@ -48,8 +48,7 @@ async def work(run: Run) -> None:
     await _check_is_alone(run)
     gc.set_threshold(max(GC_OBJECTS, gc.get_threshold()[0]))
     try:
-        # In Python 3.11.2, a TaskGroup that fails breaks all later timeouts of its task.
-        await asyncio.create_task(_Bridge(run).serve())
+        await _Bridge(run).serve()
     except* RetryError:
         with contextlib.suppress(HoldfastError, RetryError):
             if run.state.get("broker") == "connected":

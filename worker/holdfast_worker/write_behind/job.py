@@ -47,8 +47,7 @@ async def work(run: Run) -> None:
     try:
         job = WriteBehind(run)
         async with contextlib.aclosing(job):
-            # In Python 3.11.2, a TaskGroup that fails breaks all later timeouts of its task.
-            await asyncio.create_task(job.run())
+            await job.run()
     except Unusable as error:
         raise RetryError(str(error), logged=error.logged) from None
     except HoldfastError as error:
@@ -128,7 +127,7 @@ class WriteBehind:
 
     async def _report_stats(self) -> None:
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(REPORT_S):  # in Python 3.11, `wait_for` can swallow a cancellation
+            async with asyncio.timeout(REPORT_S):
                 await self._delivery.has_scanned.wait()
         while True:
             with suppress_outages():

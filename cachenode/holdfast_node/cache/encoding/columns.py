@@ -59,7 +59,7 @@ def decode_put_many(sequence: int, message: pb.Operation, _: bytes, units: Units
             raise DecodeError(f"put_many.{field}", "must be at least 1 and below 2^63")
     for ttl_ms in ttls and dict.fromkeys(ttls):
         checked_ttl("put_many.ttl_ms", ttl_ms)
-    checks = list(map(zlib.crc32, values, map(zlib.crc32, places)))
+    checks = list(map(zlib.crc32, values, map(zlib.crc32, places), strict=False))
     return Op(
         sequence, PUT_MANY, b"", latest, many=Columns(places, sequences, not_afters, checks, values, ttls)
     )

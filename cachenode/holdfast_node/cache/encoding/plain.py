@@ -110,7 +110,7 @@ def _decode_template(encoded: bytes) -> Op | None:
     try:
         is_whole = encoded[1:2] == bytes([max(0, len(encoded) - 2)])
         return get_template(pb.Get.FromString(encoded[2:])) if is_whole else None
-    except (WireError, DecodeError):
+    except WireError, DecodeError:
         return None
 
 
@@ -213,5 +213,5 @@ def _decode_device_options(encoded: bytes) -> tuple[Op, int] | None:
         known = DevicesGetRequest(level=given.level, bound_ms=given.bound_ms, view=given.view)
         is_plain = known.SerializeToString() == encoded and known.view in VIEWS
         return (device_get_template(known), known.view) if is_plain else None
-    except (WireError, DecodeError):
+    except WireError, DecodeError:
         return None

@@ -17,7 +17,7 @@ import hashlib
 import struct
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
-from itertools import accumulate, chain, starmap
+from itertools import accumulate, chain
 from operator import add
 from typing import cast
 
@@ -363,7 +363,7 @@ def _record_chunks(records: dict[bytes, bytes]) -> Iterator[pb.Chunk]:
     """Yields the records in key order as one chunk, or as several if the values are large."""
     keys = sorted(records)
     values = list(map(records.__getitem__, keys))
-    sizes = map(add, map(len, keys), map(len, values))
+    sizes = map(add, map(len, keys), map(len, values), strict=False)
     bytes_before = list(accumulate(sizes, initial=0))
     start = 0
     while start < len(keys):
@@ -518,7 +518,7 @@ class Builder:
         space.level = feature_levels.known(head.level)
         space.set_policy(policy_of(head.policy))
         for queue, stored in zip(space.queues.values(), head.queues, strict=True):
-            queue.copied = tuple(starmap(KeyRange, zip(stored.copied[::2], stored.copied[1::2], strict=True)))
+            queue.copied = tuple(map(KeyRange, stored.copied[::2], stored.copied[1::2], strict=True))
             queue.copy_revision, queue.replaced_revision = stored.copy_revision, stored.replaced_revision
             queue.first_revision, queue.forgotten_revision = stored.first_revision, stored.forgotten_revision
             queue.leases = Leases(

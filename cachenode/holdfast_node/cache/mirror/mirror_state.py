@@ -106,7 +106,8 @@ class MirrorState:
         at = self._overlapping(span)
         touched = self.ranges[at]
         new = [
-            CopiedRange(part, Progress(*map(max, page, before or page))) for part, before in self.parts(span)
+            CopiedRange(part, Progress(*map(max, page, before or page, strict=False)))
+            for part, before in self.parts(span)
         ]
         if touched and (first := touched[0]).span.start < span.start:
             new.insert(0, first._replace(span=KeyRange(first.span.start, span.start)))

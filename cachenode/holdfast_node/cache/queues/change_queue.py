@@ -633,7 +633,7 @@ def _existing(records: Pages, keys: list[bytes]) -> Iterable[tuple[bytes, bytes]
 
 def _page_length(keys: list[bytes], records: list[bytes], limit: PageLimit) -> int:
     """Returns how many of the records fit a page, including the one that reaches the size limit."""
-    sizes = list(accumulate(map(add, map(len, keys), map(len, records[: limit.changes]))))
+    sizes = list(accumulate(map(add, map(len, keys), map(len, records[: limit.changes]), strict=False)))
     return min(len(sizes), bisect_left(sizes, limit.size) + 1)
 
 

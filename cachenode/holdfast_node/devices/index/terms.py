@@ -96,7 +96,7 @@ class Reader:
             if patches.encoded(named) != (labels or "{}") or not _TEXT.issuperset(map(type, named.values())):
                 return None
             fields = {_field_of(("labels", name), encode_basestring(value)) for name, value in named.items()}
-            return fields.union(map(_field_of, self._paths, facts.values))
+            return fields.union(map(_field_of, self._paths, facts.values, strict=False))
         except DAMAGE:
             return None
 

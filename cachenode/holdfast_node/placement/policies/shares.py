@@ -6,17 +6,16 @@ The functions are pure. Source: max-min fairness, Bertsekas and Gallager, "Data 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.placement.node_messages import RateSlice, RateSlices, Usage
 
-K = TypeVar("K")
 PARTS: Final = 1000
 """The parts into which an operation or byte is divided, so that several nodes can share a limit of 1."""
 
 
-def divide(limit: int, demands: Mapping[K, int]) -> dict[K, int]:
+def divide[K](limit: int, demands: Mapping[K, int]) -> dict[K, int]:
     """Divides `limit` into shares that add up to it exactly, unless `demands` is empty.
 
     If the limit covers all demands, each gets its demand and an equal part of the rest. Otherwise the small

@@ -16,14 +16,12 @@ import math
 from collections import deque
 from collections.abc import Collection, Hashable, Iterable
 from enum import Enum, auto
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from holdfast.errors import HoldfastError
 
 from holdfast_node.requests.request import Request, RequestBatch
 from holdfast_node.requests.write_run import WriteRun
-
-T = TypeVar("T", bound=Hashable)
 
 
 class Access(Enum):
@@ -73,7 +71,7 @@ class Progress:
         return root
 
 
-class Turn(Generic[T]):
+class Turn[T: Hashable]:
     """A group of stream operations that may run together without breaking the order on their keys.
 
     Attributes:
@@ -102,7 +100,7 @@ class Turn(Generic[T]):
                 self.blockers += 1
 
 
-class KeyOrder(Generic[T]):
+class KeyOrder[T: Hashable]:
     """Orders the unfinished operations of a stream or frame, so that none overtakes one on its key.
 
     Attributes:

@@ -143,7 +143,7 @@ def _json(cell: str) -> Any:
     text = f'{{"cell":{cell}}}'
     try:
         (value,) = patches.parsed(text, "cell").values()
-    except (HoldfastError, ValueError):
+    except HoldfastError, ValueError:
         raise TextError(
             f"{shown(cell)} is not JSON", "correct it, or end the column's name with :text"
         ) from None

@@ -211,7 +211,7 @@ class Spreadsheet:
 def _inheritance_in(cell: str) -> Any:
     try:
         return patches.loads(cell)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise RowError(f"{shown(cell)} is not JSON", "remove the column to import own values") from None
 
 

@@ -59,6 +59,6 @@ def of_text(text: Any) -> int:
     """
     try:
         moment = datetime.fromisoformat(text)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return 0
     return max(0, round(1000 * moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()))

@@ -120,7 +120,7 @@ class _Replay:
                 self._apply(words[0].decode().upper(), words[1:])
             except RowError as error:
                 raise FileError(f"line {self._line}: {error}") from None
-            except (ValueError, LookupError):
+            except ValueError, LookupError:
                 shown = b" ".join(words[:4])[:80]
                 raise FileError(
                     f"line {self._line}: {shown!r} is not a command that belongs in a Redis dump: {ADVICE}"

@@ -111,7 +111,7 @@ def _key(item: json_rows.Parsed, ttls_from: str | None) -> RedisKey | BadRow:
         return RedisKey(line, db, name, kind, value, _expires_ms(fields, ttls_from), is_from_text=True)
     except RowError as error:
         return bad_row(line, error)
-    except (LookupError, TypeError, AttributeError, ValueError, OverflowError):
+    except LookupError, TypeError, AttributeError, ValueError, OverflowError:
         return bad_row(line, RowError("this is not a Redis key with type, value and time", str(fields)[:80]))
 
 

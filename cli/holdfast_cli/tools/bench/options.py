@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 from holdfast.keys import KEY_BYTES_MAX, VALUE_BYTES_MAX
@@ -17,7 +17,6 @@ from holdfast_cli.tools.bench.plan import DELETE, GET, KINDS, NAME_BYTES, PUT, P
 if TYPE_CHECKING:
     from holdfast_cli.commands import Options
 
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 DEFAULT_SECONDS: Final = 10.0
 DEFAULT_WEIGHTS: Final = {PUT: 50, GET: 50}
@@ -91,7 +90,7 @@ _OPTIONS = (
 )  # fmt: skip
 
 
-def bench_options(function: Function) -> Function:
+def bench_options[Function: Callable[..., Any]](function: Function) -> Function:
     """Adds all benchmark options to a command."""
     for option in reversed(_OPTIONS):
         function = option(function)

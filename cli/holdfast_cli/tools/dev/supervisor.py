@@ -300,7 +300,7 @@ async def not_ready_reason(http: str, tls: ssl.SSLContext | None = None) -> str:
                 writer.close()
                 with contextlib.suppress(OSError):
                     await writer.wait_closed()
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return f"{'https' if tls else 'http'}://{http}/readyz does not answer"
     head, _, body = response.partition(b"\r\n\r\n")
     if head.split()[1:2] == [b"200"]:

@@ -14,14 +14,12 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from holdfast._shared import retry
 from holdfast._shared.documents import patches
 from holdfast.devices import Changes, Device, Devices
 from holdfast.errors import BusyError, HoldfastError
-
-T = TypeVar("T")
 
 CALLS_AT_ONCE: Final = 128
 OUTAGE_S: Final = 30.0  # on average; longer if that would take more than a fifth of the rate
@@ -214,7 +212,7 @@ class Fleet:
         finally:
             device.is_calling = False
 
-    async def _with_retries(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def _with_retries[T](self, call: Callable[[], Awaitable[T]]) -> T:
         failures, attempts = 0, retry.Attempts(retry.DEVICE, began=0.0, deadline=math.inf, is_write=True)
         while True:
             try:

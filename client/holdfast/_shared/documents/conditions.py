@@ -12,7 +12,7 @@ import operator
 import re
 import unicodedata
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from holdfast._shared.documents import connections, patches
 from holdfast._shared.protocol.argument_types import invalid
@@ -27,7 +27,7 @@ ORDERED_CHARS_MAX: Final = 128
 VERDICTS_MAX: Final = 1000
 """The size of the cache of verdicts for strings. It helps because a fleet has few versions."""
 
-Doubt: TypeAlias = "DeviceDoubt.Kind.ValueType"
+type Doubt = "DeviceDoubt.Kind.ValueType"
 Verdict = tuple[bool, Doubt]
 CLEAR, MISSING = DeviceDoubt.KIND_UNSPECIFIED, DeviceDoubt.KIND_MISSING
 INCOMPARABLE, AMBIGUOUS = DeviceDoubt.KIND_INCOMPARABLE, DeviceDoubt.KIND_AMBIGUOUS
@@ -98,7 +98,7 @@ def _json(text: str, field: str) -> Any:
     try:
         json.loads(text)
         return patches.parsed(f'{{"value":{text}}}', field)["value"]
-    except (ValueError, RecursionError, HoldfastError):
+    except ValueError, RecursionError, HoldfastError:
         advice = f". {_ALONE}" if field == "where" else ""
         raise invalid(field, f"{patches.printable(text[:80])} is not one JSON value{advice}") from None
 
@@ -146,7 +146,7 @@ def _is_same(one: Any, other: Any) -> bool:
     if type(one) is dict:
         return all(_is_same(value, other[name]) for name, value in one.items())
     if type(one) is list:
-        return all(map(_is_same, one, other))
+        return all(map(_is_same, one, other, strict=False))
     return (type(one) is bool) == (type(other) is bool)
 
 
@@ -220,7 +220,8 @@ class Condition:
         numbers = [
             json.loads(text) for text in texts if _NUMBER.fullmatch(text) and math.isfinite(float(text))
         ]
-        kins = {kin_of(each) for each in (*self._values, *self._texts, *numbers, None, [])}
+        values: list[Any] = [*self._values, *self._texts, *numbers, None, []]
+        kins = set(map(kin_of, values))
         return kins | self._loose_texts
 
     def judge(self, value: Any) -> Verdict:

@@ -231,7 +231,7 @@ class Document(StoredDocument):
     def _decoded(self, name: str, stored: DeviceRecord.Section) -> Section:
         try:
             return Section(name, stored, self._created_ms)
-        except (ValueError, TypeError, LookupError, AttributeError, StopIteration, RecursionError):
+        except ValueError, TypeError, LookupError, AttributeError, StopIteration, RecursionError:
             raise self.foreign() from None
 
     def patch(
@@ -258,7 +258,7 @@ class Document(StoredDocument):
         """Returns the values of a section. This is cheaper than `section`."""
         try:
             return dict(patches.loads(self._stored[name].json or "{}"))
-        except (ValueError, TypeError, RecursionError):
+        except ValueError, TypeError, RecursionError:
             raise self.foreign() from None
 
     def revision(self, *names: str) -> int:
@@ -282,32 +282,32 @@ class Document(StoredDocument):
     def delta(self) -> patches.Json:
         try:
             return marks.delta(self.record)
-        except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+        except ValueError, TypeError, LookupError, AttributeError, RecursionError:
             raise self.foreign() from None
 
     def holders(self) -> dict[patches.Path, marks.Mark]:
         try:
             return marks.holders(self.record)
-        except (ValueError, TypeError, RecursionError):
+        except ValueError, TypeError, RecursionError:
             raise self.foreign() from None
 
     def _copy_sources(self, to: pb.DeviceDocument) -> None:
         try:
             sources.copy_sources(self, to)
-        except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+        except ValueError, TypeError, LookupError, AttributeError, RecursionError:
             raise self.foreign() from None
 
     def is_unfetched(self) -> bool:
         """Returns whether a rollout is waiting for the device to fetch its settings."""
         try:
             return bool(self.record.marks and marks.unfetched(self.record))
-        except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+        except ValueError, TypeError, LookupError, AttributeError, RecursionError:
             raise self.foreign() from None
 
     def unconfirmed(self) -> list[patches.Path]:
         try:
             return confirmation.beyond_delta(self.record)
-        except (ValueError, TypeError, LookupError, AttributeError, StopIteration, RecursionError):
+        except ValueError, TypeError, LookupError, AttributeError, StopIteration, RecursionError:
             raise self.foreign() from None
 
     def is_unknown(self, name: str) -> bool:

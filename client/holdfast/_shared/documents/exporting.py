@@ -85,7 +85,7 @@ def add_inheritance(document: DeviceDocument, desired: Json, inheritance: Any) -
                 document.defaults.add(path=pointer, group=group, applies=True)
         document.fallbacks.extend(unedited(inheritance.get("fallbacks", {})))
         document.unset.extend(msgspec.convert(inheritance.get("unset", []), list[str]))
-    except (TypeError, AttributeError, msgspec.ValidationError):
+    except TypeError, AttributeError, msgspec.ValidationError:
         raise invalid(
             INHERITANCE, "is not as an export has written it: remove it to import own values"
         ) from None
@@ -131,6 +131,6 @@ def line_of_stored(device: str, value: bytes, revision: int, now_ms: int, home: 
             pointers, stamps = _pointers(patches.loads(section.json or "{}")), section.stamps[:]
             times[name] = dict(zip(pointers, map(stamped.__getitem__, stamps[: len(pointers)]), strict=True))
         inheritance = _inheritance_of(noted)
-    except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+    except ValueError, TypeError, LookupError, AttributeError, RecursionError:
         raise document.foreign() from None
     return _line(device, document.version, record, times, inheritance)

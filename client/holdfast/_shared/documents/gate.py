@@ -8,7 +8,7 @@ Invariant: every other write leaves a document that 0.7.0 understands, so that t
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from holdfast._shared.documents import old_marks, patches, rows
 from holdfast._shared.documents.document import Document
@@ -17,8 +17,6 @@ from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.selection import DAMAGE
 from holdfast._shared.retry import UPGRADE
 from holdfast.errors import HoldfastError, Reason, error
-
-T = TypeVar("T")
 
 FIELD: Final = UPGRADE
 RETRY_AFTER_MS: Final = 500
@@ -33,7 +31,7 @@ def not_finalized(namespace: str, what: str = "this call needs groups") -> Holdf
     return error(Reason.BUSY, message, field=FIELD, retry_after_ms=RETRY_AFTER_MS)
 
 
-def guarded(document: Document, inputs: Inputs, apply: Callable[[], T], *, is_step: bool) -> T:
+def guarded[T](document: Document, inputs: Inputs, apply: Callable[[], T], *, is_step: bool) -> T:
     """Applies a write of settings or labels in a namespace without rules, or raises BUSY.
 
     An undo may uncover a default, so `is_step` lets a device gain one.

@@ -9,12 +9,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from holdfast._shared.documents import schema
 from holdfast._shared.documents.store import Store, has_mark, save_version, saved_version, stored_schema
-
-T = TypeVar("T")
 
 
 class Lacking(Exception):
@@ -39,7 +37,7 @@ class Inputs:
         self._known: dict[Hashable, Any] = {}
         self._fetching: dict[Hashable, asyncio.Event] = {}
 
-    async def supply(self, compute: Callable[[], T]) -> T:
+    async def supply[T](self, compute: Callable[[], T]) -> T:
         """Returns the result of `compute`, after fetching what it lacks."""
         has_turn = False
         while True:
@@ -50,7 +48,7 @@ class Inputs:
                 await lacking.wait()
                 has_turn = lacking.is_turn
 
-    def fetched(self, name: Hashable, fetch: Callable[[], Awaitable[T]]) -> T:
+    def fetched[T](self, name: Hashable, fetch: Callable[[], Awaitable[T]]) -> T:
         """Returns the result of `fetch`, which is remembered under this name."""
         if name not in self._known:
             raise Lacking(partial(self._fetch, name, fetch))

@@ -148,7 +148,7 @@ def _unobjectionable(text: str) -> Json | None:
     """
     try:
         data = _json().encode(value := _json().decode(text))
-    except (_decode_error(), ValueError, RecursionError):
+    except _decode_error(), ValueError, RecursionError:
         return None
     colons = text.count(":") + ("\\" in text and text.lower().count("\\u003a"))
     return value if type(value) is dict and data.count(b":") == colons and _is_modest(data) else None
@@ -298,7 +298,7 @@ def text_of(patch: Json, section: str) -> str:
     """Encodes a patch of plain JSON types, and checks all limits as `patch_of` would."""
     try:
         data = _json().encode(patch)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         data = b"null"
     if b"null" in data or not _is_modest(data):  # msgspec writes null for a number that is not finite
         patch_of(text := dumps(patch), section)
@@ -456,7 +456,11 @@ def _is_same(wanted: Any, actual: Any) -> bool:
     if wanted in ([], {}) and actual in ([], {}):
         return True  # Lua and PHP have one empty table for both
     if type(wanted) is list:
-        return type(actual) is list and len(wanted) == len(actual) and all(map(_is_same, wanted, actual))
+        return (
+            type(actual) is list
+            and len(wanted) == len(actual)
+            and all(map(_is_same, wanted, actual, strict=False))
+        )
     if type(wanted) is dict:
         if type(actual) is not dict:
             return False

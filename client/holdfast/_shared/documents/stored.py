@@ -40,7 +40,7 @@ class StoredDocument:
         try:
             self._data = unpacked(value)
             self.record = record = _parse_record(self._data)
-        except (DecodeError, zlib.error):
+        except DecodeError, zlib.error:
             raise self.foreign() from None
         self.version, self._created_ms = record.version, record.created_ms
         self._unsealed_until = record.unsealed_until
@@ -79,7 +79,7 @@ class StoredDocument:
             to.row_deleted = record.row_deleted
         try:
             to.delta = patches.delta_text(desired, reported)
-        except (ValueError, TypeError, AttributeError, RecursionError):
+        except ValueError, TypeError, AttributeError, RecursionError:
             raise self.foreign() from None
 
     def _copy_section(self, name: str, stored: DeviceRecord.Section, to: pb.DeviceSection) -> str:

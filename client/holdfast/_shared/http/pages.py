@@ -12,7 +12,7 @@ import logging
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from holdfast._shared.http.headers import with_defaults
 from holdfast._shared.http.http1 import BadRequestError, Head, Http1
@@ -26,7 +26,6 @@ METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 The default of prometheus_client names version 1.0.0, which older scrapers do not know.
 """
-_T = TypeVar("_T")
 
 
 class PageRequest(NamedTuple):
@@ -135,7 +134,7 @@ class PageServer:
         Raises BadRequestError, OSError or EOFError.
         """
 
-        async def wait_for(read: Callable[[], _T | None]) -> _T:
+        async def wait_for[T](read: Callable[[], T | None]) -> T:
             await asyncio.sleep(0)  # many requests or chunks in one packet must not hold up the loop
             while (parsed := read()) is None:
                 if not (data := await reader.read(INPUT_BYTES_MAX)):

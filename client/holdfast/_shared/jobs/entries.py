@@ -6,7 +6,7 @@ import json
 import math
 from collections.abc import Container, Iterable, Iterator
 from functools import lru_cache
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -22,8 +22,6 @@ CACHED_BYTES_MAX: Final = 4096
 DEFINITION_BYTES_MAX: Final = 256 << 10
 SILENT_MS_MAX: Final = 5000
 """The silence after which a worker no longer counts as running. By then its leases have expired."""
-
-Record = TypeVar("Record")
 
 
 class Entry(NamedTuple):
@@ -155,11 +153,11 @@ def workers_of(items: Iterable[Any]) -> Workers:
     return Workers([worker for worker, _ in running], lost)
 
 
-def decoded(value: bytes | None, form: type[Record]) -> Record | None:
+def decoded[Record](value: bytes | None, form: type[Record]) -> Record | None:
     """Decodes a JSON record, or returns None if the value is missing or has another form."""
     try:
         return None if value is None else msgspec.json.decode(value, type=form)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return None
 
 

@@ -17,7 +17,7 @@ import asyncio
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from holdfast._shared.link import dial_slots
 from holdfast._shared.link.direct_dial import DirectDialer, DirectTarget
@@ -40,7 +40,6 @@ SEND_S: Final = 2.0
 # To move to the direct path, a busy link holds back its frames for at most this long, and this often.
 MOVE_HOLD_S: Final = 0.1
 MOVE_EVERY_S: Final = 2.0
-T = TypeVar("T")
 
 SLICE_S: Final = 0.1  # a suspension of any length counts as this much
 
@@ -370,7 +369,7 @@ class Link(ABC):
         self._check_timer = self._loop.call_later(CHECK_INTERVAL_S, self._check_liveness)
 
 
-async def within_running_time(limit_s: float, work: Coroutine[Any, Any, T]) -> T:
+async def within_running_time[T](limit_s: float, work: Coroutine[Any, Any, T]) -> T:
     """Returns the result of `work`. Raises TimeoutError if there is none after limit_s of running time.
 
     If a program blocks its event loop for seconds or is suspended, its timers fire before it has read the

@@ -75,7 +75,7 @@ class TransportError(Exception):
         """The error that a node has attached, or None if there is no readable one."""
         try:
             return wire.failure(types_pb2.Error.FromString(self.trailers[wire.ERROR_METADATA]))
-        except (KeyError, DecodeError, ValueError):
+        except KeyError, DecodeError, ValueError:
             return None
 
     def proxy_denial(self, address: str, *, is_write: bool = False) -> HoldfastError | None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Final, TypeVar
+from typing import Final
 
 from holdfast._shared.protocol.argument_types import invalid, octets, real, text, whole, wrong_type
 from holdfast.keys import KEY_BYTES_MAX, LOWEST_KEY, NAMESPACE, VALUE_BYTES_MAX, KeyRange
@@ -348,10 +348,7 @@ class Step:
         return cls("touch", key_bytes(key, "txn.key"), ttl_ms=new_ttl_in_ms(ttl_ms, ttl, "txn.touch.ttl_ms"))
 
 
-Part = TypeVar("Part", Compare, Step)
-
-
-def txn_parts(field: str, given: Iterable[Part], kind: type[Part]) -> tuple[Part, ...]:
+def txn_parts[Part: (Compare, Step)](field: str, given: Iterable[Part], kind: type[Part]) -> tuple[Part, ...]:
     """Checks the compares or steps of a transaction."""
     if isinstance(given, Compare | Step) or not isinstance(given, Iterable):
         raise wrong_type(field, f"a list of {kind.__name__}", given, "[...]")

@@ -5,25 +5,22 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from functools import wraps
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, Unpack
+from typing import Any, Concatenate, Unpack
 
 from holdfast.patterns._arguments import Key
-from holdfast.patterns._caches.cached import Cached, K, V
+from holdfast.patterns._caches.cached import Cached
 from holdfast.patterns._loading.entries import Fetched
 from holdfast.patterns._loading.settings import Options, Ttl
 from holdfast.patterns._outages.callers import AnyClient, run_blocking
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-class CachedInThreads(Cached[K, V]):
+class CachedInThreads[K: Key | tuple[Key, ...], V](Cached[K, V]):
     """A `Cached` whose coroutines block instead of suspending; see `callers.py`."""
 
     _blocks = True
 
 
-def _in_thread(
+def _in_thread[**P, T](
     method: Callable[Concatenate[Cached[Any, Any], P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[BlockingCached[Any, Any], P], T]:
     @wraps(method)
@@ -33,7 +30,7 @@ def _in_thread(
     return call
 
 
-class BlockingCached(Generic[K, V]):
+class BlockingCached[K: Key | tuple[Key, ...], V]:
     """The blocking form of `Cached`, with the same arguments and methods. Threads may share it.
 
     ```python

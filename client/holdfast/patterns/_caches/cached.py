@@ -12,7 +12,7 @@ import math
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from holdfast._shared.protocol.argument_types import invalid, real
 from holdfast._shared.system import elapsed_ms
@@ -42,14 +42,11 @@ from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S, is_outage
 from holdfast.patterns._transactions.failures import Failure
 from holdfast.patterns._values.codec import Codec
 
-K = TypeVar("K", bound=Key | tuple[Key, ...])
-V = TypeVar("V")
-
 KEYS_AT_ONCE: Final = 1000
 CONCURRENCY: Final = 10
 
 
-class Cached(Generic[K, V]):
+class Cached[K: Key | tuple[Key, ...], V]:
     """A read-through cache that keeps a loader's values in the cluster.
 
     ```python

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import annotationlib
 import functools
 import inspect
-import sys
 from collections.abc import Callable
 from types import CodeType, FrameType, FunctionType, MethodType
 from typing import Any, Final
@@ -115,11 +115,8 @@ class Definition:
 
 
 def _signature(function: Any) -> inspect.Signature:
-    """Returns a signature without evaluating annotations, whose names may be undefined in Python 3.14."""
-    if sys.version_info >= (3, 14):
-        import annotationlib
-
-        return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
+    """Returns a signature without evaluating annotations, whose names may be undefined."""
+    return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
     return inspect.signature(function)
 
 

@@ -82,7 +82,7 @@ def find(name: str, folders: Sequence[str] | None) -> ModuleSpec | None:
             return importlib.util.find_spec(name)
         # With the full name, a namespace package would need its parent to be imported.
         return PathFinder.find_spec(name.rpartition(".")[2], folders)
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         return None
 
 

@@ -27,7 +27,7 @@ def _process_start() -> float:
     try:
         ticks = int(Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[19])
         age_s = time.clock_gettime(time.CLOCK_BOOTTIME) - ticks / os.sysconf("SC_CLK_TCK") - _SLACK_S
-    except (OSError, AttributeError, ValueError, IndexError):
+    except OSError, AttributeError, ValueError, IndexError:
         age_s = 0
     return time.time() - max(age_s, time.process_time())
 
@@ -53,7 +53,7 @@ def is_source_of(source: bytes, namespace: dict[str, Any], code: CodeType | None
     """Returns whether a source has the functions and constants of a module's globals, and also `code`."""
     try:
         compiled, constants = _compiled(source)
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return False
     if (code is not None and code not in compiled) or _has_older_bytecode(namespace.get("__spec__")):
         return False
@@ -83,7 +83,7 @@ def _has_older_bytecode(spec: ModuleSpec | None) -> bool:
     try:
         is_hashed, modified, size = struct.unpack_from("<III", Path(spec.cached).read_bytes(), 4)
         status = Path(spec.origin).stat()
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return False
     return not is_hashed and (modified, size) != (int(status.st_mtime), status.st_size)
 

@@ -10,19 +10,17 @@ from __future__ import annotations
 import functools
 import json
 from collections.abc import Mapping
-from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar
+from typing import Any, Final, Literal, NamedTuple
 
 from holdfast._shared.cached_values import ABSENT, NO_VALUE_YET, RESERVED, jittered
 from holdfast.patterns._loading.settings import NEGATIVE_MS, Settings
 from holdfast.types import Reading
 
-V = TypeVar("V")
-
 ENTRY: Final = RESERVED + b"entry:"
 NO_TAGS: Final[Mapping[str, str]] = {}
 
 
-class Fetched(NamedTuple, Generic[V]):
+class Fetched[V](NamedTuple):
     """A value and where it came from, returned by `Cached.fetch`.
 
     Attributes:
@@ -105,7 +103,7 @@ def entry_of(reading: Reading | None) -> Entry | None:
     header, _, data = reading.value.removeprefix(ENTRY).partition(b"\n")
     try:
         return Entry(data, *_header_fields(header))
-    except (ValueError, TypeError):  # also the header of a later version
+    except ValueError, TypeError:  # also the header of a later version
         return None
 
 

@@ -7,7 +7,7 @@ import concurrent.futures
 import inspect
 from collections import Counter
 from collections.abc import Awaitable, Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from holdfast._shared.system import elapsed_ms
 from holdfast._shared.text import seconds_text
@@ -29,8 +29,6 @@ from holdfast.patterns._loading.settings import Settings
 from holdfast.patterns._loading.turns import Turn
 from holdfast.patterns._outages.callers import Caller, ThreadCaller, called_shallow
 
-T = TypeVar("T")
-
 DEPTH_MAX: Final = 30  # nested async loads in one task; its stack has room for about 80
 
 
@@ -42,7 +40,7 @@ class Filler:
         self._settings, self._counts = settings, counts
         self._tasks: set[asyncio.Task[Any]] = set()
 
-    def spawn(self, caller: Caller, work: Coroutine[Any, Any, T], loss: str) -> asyncio.Task[T]:
+    def spawn[T](self, caller: Caller, work: Coroutine[Any, Any, T], loss: str) -> asyncio.Task[T]:
         """Starts a task that outlives its caller. `loss` is logged if the client closes before it ends."""
         task = asyncio.create_task(work)
         self._tasks.add(task)

@@ -55,7 +55,7 @@ async def prepare(cluster: Cluster, tags: Iterable[str], limit_s: float) -> dict
         task = cluster.shards.start(_renew(cluster, key_of(tag)))
         return task.result() if await cluster.shards.wait(key_of(tag), task, limit_s, is_write=True) else None
 
-    current = await asyncio.gather(*map(alive, names, readings))
+    current = await asyncio.gather(*map(alive, names, readings, strict=False))
     return {tag: reading for tag, reading in zip(names, current, strict=True) if reading}
 
 

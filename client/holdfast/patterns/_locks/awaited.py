@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import inspect
-import sys
 from collections.abc import Callable, Coroutine, Generator
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from holdfast.errors import InvalidTypeError, Reason
-
-F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
 class _MustAwait(Coroutine[Any, Any, Any]):
@@ -41,7 +37,7 @@ class _MustAwait(Coroutine[Any, Any, Any]):
         return getattr(self._work, name)  # anyio and debuggers look at its state
 
 
-def must_be_awaited(method: F) -> F:
+def must_be_awaited[F: Callable[..., Coroutine[Any, Any, Any]]](method: F) -> F:
     """Makes the coroutines of an async method raise when they are tested for truth."""
 
     @functools.wraps(method)
@@ -49,8 +45,5 @@ def must_be_awaited(method: F) -> F:
         return _MustAwait(method(*args, **kwargs))
 
     # Mocks and frameworks must still recognise the wrapper as async.
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(call)
-    else:
-        vars(call)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    inspect.markcoroutinefunction(call)
     return cast("F", call)

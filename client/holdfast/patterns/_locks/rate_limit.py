@@ -10,7 +10,7 @@ import asyncio
 import hashlib
 import inspect
 from collections.abc import Coroutine
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from holdfast._shared.protocol.argument_types import wrong_type
 from holdfast._shared.protocol.arguments import INT64_MAX
@@ -23,8 +23,6 @@ from holdfast.patterns._outages.callers import AnyClient, caller_of, check_clien
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S, WaitPolicy, is_outage, log
 from holdfast.types import Level, Outcome
-
-T = TypeVar("T")
 
 
 class Decision(NamedTuple):
@@ -137,7 +135,7 @@ class _RateLimit:
         used = int(counter.value or 0)
         return Decision(False, max(0, self._limit - used), max(1, counter.ttl_ms) / 1000)
 
-    async def _answer(
+    async def _answer[T](
         self, cluster: Cluster, name: bytes, work: Coroutine[Any, Any, T], *, insists: bool
     ) -> T:
         """Returns the result of `work`, or raises HoldfastError once the counter's shard counts as down.

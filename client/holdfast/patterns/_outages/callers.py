@@ -16,7 +16,7 @@ import threading
 import types
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Generator
-from typing import Any, TypeVar
+from typing import Any
 
 from holdfast._process.home_loop import CLOSED, running_loop
 from holdfast._process.not_waiting import not_waiting
@@ -30,7 +30,6 @@ from holdfast.patterns._outages.cluster import Cluster, if_current
 from holdfast.patterns._outages.shards import log
 from holdfast.types import Reading
 
-T = TypeVar("T")
 AnyClient = Client | BlockingClient | Callable[[], Client | BlockingClient]
 """A client, or a function that returns the current process's client."""
 
@@ -45,7 +44,7 @@ class Caller:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
 
-    async def run(self, work: Coroutine[Any, Any, T]) -> T:
+    async def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine on the client's loop. It is cancelled with the caller."""
         return await work
 
@@ -53,7 +52,7 @@ class Caller:
         """Calls `step` on the client's loop, ahead of this caller's later work there, without waiting."""
         step()
 
-    async def call(self, step: Callable[[], Awaitable[T]]) -> T:
+    async def call[T](self, step: Callable[[], Awaitable[T]]) -> T:
         """Calls a function on the client's loop, even if the caller is cancelled. Awaits its result there."""
         return await step()
 
@@ -62,7 +61,7 @@ class Caller:
         """The `Caller` to use inside work that is passed to `in_background`."""
         return self
 
-    async def in_background(self, work: Coroutine[Any, Any, T]) -> T:
+    async def in_background[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine on the caller's event loop, or on the client's if the caller is a plain thread."""
         return await work
 
@@ -91,14 +90,14 @@ class OtherLoopCaller(Caller):
     def __init__(self, cluster: Cluster, client: BlockingClient) -> None:
         self.cluster, self._client = cluster, client
 
-    async def run(self, work: Coroutine[Any, Any, T]) -> T:
+    async def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         return await self._client._thread.run_for_task(work)
 
     def soon(self, step: Callable[[], object]) -> None:
         with contextlib.suppress(ClientUnusableError):
             self._client._thread._submit(step)
 
-    async def call(self, step: Callable[[], Awaitable[T]]) -> T:
+    async def call[T](self, step: Callable[[], Awaitable[T]]) -> T:
         begun: list[asyncio.Future[T]] = []
 
         async def result() -> T:
@@ -114,7 +113,7 @@ class ThreadCaller(OtherLoopCaller):
 
     __slots__ = ()
 
-    async def run(self, work: Coroutine[Any, Any, T]) -> T:
+    async def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         try:
             return self._client._thread.run(work)
         except concurrent.futures.CancelledError:
@@ -126,14 +125,14 @@ class ThreadCaller(OtherLoopCaller):
     def background(self) -> Caller:
         return Caller(self.cluster)
 
-    async def in_background(self, work: Coroutine[Any, Any, T]) -> T:
+    async def in_background[T](self, work: Coroutine[Any, Any, T]) -> T:
         return await self.run(work)
 
     async def _get(self, key: bytes, limit_s: float, options: dict[str, Any]) -> Reading:
         return self._client.get(key, timeout_s=limit_s, **options)
 
 
-def run_blocking(work: Coroutine[Any, Any, T]) -> T:
+def run_blocking[T](work: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine of a `ThreadCaller` in this thread."""
     outcome: tuple[Any, BaseException | None] | None = None
     try:
@@ -156,7 +155,7 @@ def run_blocking(work: Coroutine[Any, Any, T]) -> T:
     raise own
 
 
-async def called_shallow(call: Callable[[], T]) -> T:
+async def called_shallow[T](call: Callable[[], T]) -> T:
     """Runs `call` from the stack frame of `run_blocking`, and returns its result.
 
     This keeps a recursive function from filling the stack with SDK frames.

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from holdfast._shared.retry import MIRROR, is_rate_limited
 from holdfast._shared.system import elapsed_ms
@@ -16,8 +16,6 @@ from holdfast.errors import ConditionFailedError, HoldfastError, Reason, SomeFai
 from holdfast.patterns._outages.invalidations import Invalidations, Scope
 from holdfast.patterns._outages.shards import PAUSE_S, Shards, WaitPolicy, is_outage, log, logged_cache_key
 from holdfast.types import Level, Reading
-
-T = TypeVar("T")
 
 WARN_EVERY_MS: Final = 60_000
 
@@ -138,7 +136,7 @@ class Cluster:
 
     # ---- writing ----
 
-    async def write(
+    async def write[T](
         self,
         prefix: bytes,
         key: bytes,
@@ -173,7 +171,7 @@ class Cluster:
             if not has_settled:
                 self.invalidations.after(task, Scope(prefix, frozenset([key])))
 
-    async def attempt(
+    async def attempt[T](
         self,
         key: bytes,
         operation: Callable[[], Coroutine[Any, Any, T]],

@@ -21,7 +21,7 @@ import logging
 import math
 from collections.abc import Coroutine
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from holdfast._shared.logged_keys import logged_key
 from holdfast._shared.retry import is_rate_limited
@@ -30,8 +30,6 @@ from holdfast._shared.text import seconds_text
 from holdfast.client import Client
 from holdfast.errors import ClientUnusableError, HoldfastError, Reason
 from holdfast.types import Level
-
-T = TypeVar("T")
 
 log = logging.getLogger("holdfast.patterns")
 
@@ -156,15 +154,15 @@ class Shards:
         backend = self._client._backend
         return any(backend.heard_ms(shard.group, False) > -math.inf for shard in backend.map.shards)
 
-    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def start[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Starts a task that outlives its caller. Its operations fail when the client closes."""
         return self._kept(asyncio.create_task(work))
 
-    def start_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def start_background[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Starts a background task that is cancelled when the client closes."""
         return self._kept(self._client._backend.spawn(work))
 
-    def _kept(self, task: asyncio.Task[T]) -> asyncio.Task[T]:
+    def _kept[T](self, task: asyncio.Task[T]) -> asyncio.Task[T]:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         task.add_done_callback(lambda _: task.cancelled() or task.exception())

@@ -127,7 +127,7 @@ def wait_for(record: Record, under_way: list[Awaitable[Any]]) -> None:
     """
 
     async def wait() -> list[object]:
-        return await asyncio.shield(asyncio.gather(*under_way, return_exceptions=True))
+        return list(await asyncio.shield(asyncio.gather(*under_way, return_exceptions=True)))
 
     outcomes: list[object] = []
     if under_way:

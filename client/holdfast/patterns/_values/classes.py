@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import annotationlib
 import contextlib
 import functools
 import hashlib
@@ -63,10 +64,7 @@ def declared_fields(kind: type) -> list[tuple[type, str, Any]]:
 
 def annotations_of(owner: Any) -> dict[str, Any]:
     """Returns the annotations of a class or function, without failing on undefined names."""
-    if sys.version_info >= (3, 14):
-        import annotationlib
-
-        return annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF)
+    return annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF)
     return inspect.get_annotations(owner)
 
 

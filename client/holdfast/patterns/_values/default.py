@@ -81,7 +81,7 @@ class DefaultSerializer:
         try:
             if (written := rows.write(value)) == data:
                 return False
-        except (TypeError, ValueError):  # so it never reaches a row
+        except TypeError, ValueError:  # so it never reaches a row
             return False
         stored = self._tagged.loads(data[len(ROW) :]) if data.startswith(ROW) else json.loads(data)
         return rows.adds_fields(json.loads(written), stored)

@@ -55,7 +55,11 @@ def adds_fields(written: Any, stored: Any) -> bool:
     if isinstance(written, dict) and isinstance(stored, dict):
         names = {str(name): item for name, item in stored.items()}
         return any(name not in names or adds_fields(item, names[name]) for name, item in written.items())
-    return isinstance(written, list) and isinstance(stored, list) and any(map(adds_fields, written, stored))
+    return (
+        isinstance(written, list)
+        and isinstance(stored, list)
+        and any(map(adds_fields, written, stored, strict=False))
+    )
 
 
 def borrows_defaults(value: Any) -> bool:

@@ -6,14 +6,12 @@ import io
 import json
 import pickle
 from collections.abc import Callable
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from holdfast.patterns._values.classes import digest, label_of
 
-V = TypeVar("V")
 
-
-class Serializer(NamedTuple, Generic[V]):
+class Serializer[V](NamedTuple):
     """A pair of functions that convert cached values to bytes and back.
 
     ```python

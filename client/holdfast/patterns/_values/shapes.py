@@ -35,7 +35,7 @@ def shape_of(arguments: Iterable[object]) -> str | None:
     """
     try:
         traits = list(_traits(enumerate(arguments), ""))
-    except (InvalidTypeError, RecursionError):
+    except InvalidTypeError, RecursionError:
         return None
     return hashed("\n".join(sorted(traits)))[:16] if traits else ""
 

@@ -61,7 +61,7 @@ async def turns(count=5):
 def ten_shards():
     """A key's first digit names its shard."""
     backend, cuts = Slow(), [b"", *(b"%d" % digit for digit in range(1, 10)), b""]
-    ranges, replicas = enumerate(map(KeyRange, cuts, cuts[1:]), 1), (Replica(1, "node:1"),)
+    ranges, replicas = enumerate(map(KeyRange, cuts, cuts[1:], strict=False), 1), (Replica(1, "node:1"),)
     backend.map = ShardMap(1, [Shard("default", keys, group, 1, replicas, 1) for group, keys in ranges])
     return backend
 

@@ -6,9 +6,8 @@ from holdfast_cli.shell import prompt
 from holdfast_cli.shell.prompt import FileHistory
 
 
-def test_the_history_is_private(tmp_path, monkeypatch):
+def test_the_history_is_private(tmp_path):
     """Only its user reads it, and a line that starts with a space is not in it."""
-    monkeypatch.delattr("os.fchmod")  # Windows has it from Python 3.13 on
     file = tmp_path / "state" / "history"
     kept = FileHistory(file)
 

@@ -125,7 +125,7 @@ def test_a_broker_that_is_silent_ends_the_connection():
 
 
 def test_a_ca_without_key_usage_is_not_refused(monkeypatch):
-    """Mosquitto's manual makes such a one, and Python is strict from 3.13 on."""
+    """Mosquitto's manual makes such a one, and Python is strict by default."""
     strict = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     strict.verify_flags |= ssl.VERIFY_X509_STRICT
     monkeypatch.setattr(ssl, "create_default_context", lambda **_: strict)

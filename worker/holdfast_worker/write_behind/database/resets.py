@@ -79,7 +79,7 @@ def _keeps(new: Any, old: Any) -> bool:
     if type(new) is type(old) is dict:
         return all(name in new and _keeps(new[name], item) for name, item in old.items())
     if type(new) is type(old) is list:
-        return len(new) == len(old) and all(map(_keeps, new, old))
+        return len(new) == len(old) and all(map(_keeps, new, old, strict=False))
     if old is MISSING or new == old:
         return True
     for kind in (datetime, time):

@@ -237,7 +237,7 @@ def _float(value: Any, column: Column, job: Mapping) -> float | str:
 def _parsed(parse: Callable[[str], Any], value: Any, example: str) -> Any:
     try:
         return parse(value)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise Misfit(f"is not like {example}") from None
 
 

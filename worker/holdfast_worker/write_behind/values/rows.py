@@ -113,7 +113,7 @@ class Rows:
         if len(parts) != len(self._keys) or _BAD_ESCAPE.search(name):
             given, form = shown(name.decode(errors="replace")), "/".join(each.name for each in self._keys)
             raise Misfit(f"the key {given} is not {form}, with %2F for a / and %25 for a % inside a part")
-        return list(map(_key_cell, map(unquote_to_bytes, parts), self._keys))
+        return list(map(_key_cell, map(unquote_to_bytes, parts), self._keys, strict=False))
 
     def key_of(self, cells: Sequence[str | bytes]) -> bytes:
         """Rebuilds a key from its cells, as the inverse of `key_cells`."""
@@ -190,7 +190,7 @@ class Rows:
         """
         try:
             marked = defaults_in(value)
-        except (ValueError, RecursionError):  # not from `Cached`
+        except ValueError, RecursionError:  # not from `Cached`
             return []
         defaults = [
             Default(at, field, field[len(path) :])

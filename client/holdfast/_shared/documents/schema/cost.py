@@ -263,7 +263,7 @@ def _target(value: Any, reference: str, location: Location) -> tuple[Any, Locati
     try:
         for name in names:
             value = value[int(name) if isinstance(value, list) else name]
-    except (LookupError, ValueError, TypeError):
+    except LookupError, ValueError, TypeError:
         raise invalid(where, f"this schema has no part {reference[:80]!r}") from None
     return value, ("schema", *names)
 

@@ -95,7 +95,7 @@ def test_closing_at_any_moment_leaves_no_socket_open(attempt):
 
 
 def test_a_task_that_has_handled_a_cancellation_can_close_a_client_with_an_open_call():
-    """In such a task, `asyncio.timeout` of Python 3.11.2 raises CancelledError."""
+    """In such a task, a timeout must not raise CancelledError."""
 
     async def scenario():
         async with scripted_node.ScriptedCluster() as cluster, Connection.to(cluster.endpoints, 30) as admin:

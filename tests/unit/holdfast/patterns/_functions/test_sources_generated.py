@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import random
 import subprocess
 import sys
@@ -48,7 +47,7 @@ def test_only_equal_functions_with_equal_arguments_share_a_value(tmp_path):
 
     assert run(sys.executable, store, f"{original}:__main__:0") == [missed]
     runs = (f"{copy}:main:0", f"{copy}:main:1", f"{other_database}:main:1", f"{other_main}:main:1")
-    equal, *different = run(os.environ.get("SECOND_PYTHON", sys.executable), store, *runs)
+    equal, *different = run(sys.executable, store, *runs)
 
     assert equal == {"calls": calls, "hits": calls, "wrong": 0}
     assert different == [missed] * 3

@@ -1,6 +1,5 @@
 """What newer Pythons changed below the caches. tests/integration/test_installed.py runs this with each."""
 
-import sys
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -65,16 +64,15 @@ def test_every_python_makes_the_key_of_3_11(argument, key, shape):
 
 
 def test_annotations_may_name_what_is_not_defined():
-    """From 3.14 they need no quotes for that."""
     source = """
 class Device:
     @cached(client, ttl=60, prefix="total/", key=lambda self, numbers: str(numbers))
-    def total(self, numbers: 'Sequence[int]') -> 'Later':
+    def total(self, numbers: Sequence[int]) -> Later:
         return sum(numbers)
 """
     with FakeBlockingClient() as client:
         names = {"cached": cached, "client": client, "__name__": __name__}
-        exec(source.replace("'", "") if sys.version_info >= (3, 14) else source, names)
+        exec(source, names)
         device = names["Device"]()
 
         assert device.total([1, 2]) == device.total([1, 2]) == 3

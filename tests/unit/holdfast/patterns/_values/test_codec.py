@@ -17,7 +17,7 @@ from collections.abc import Awaitable
 from datetime import UTC, date, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, NewType, NotRequired, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -33,7 +33,6 @@ from holdfast.patterns._values.default import TAGGED, TYPED
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-T = TypeVar("T")
 UserId = NewType("UserId", UUID)
 MISSES = (KeyError, ValueError, msgspec.DecodeError)
 TICKS = itertools.count()
@@ -79,7 +78,7 @@ class Stamped:
 
 
 @dataclasses.dataclass
-class Box(Generic[T]):
+class Box[T]:
     item: T
 
 
@@ -109,7 +108,7 @@ class Admin(User):
     role: Role = Role.ADMIN
 
 
-class Page(pydantic.BaseModel, Generic[T]):
+class Page[T](pydantic.BaseModel):
     items: list[T]
 
 
