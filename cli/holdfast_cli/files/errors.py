@@ -9,8 +9,6 @@ from collections.abc import Callable
 SHOWN_PER_CAUSE = 3
 
 
-# The cause of a missing field name in JSON, by the character that stands in its place.
-_NO_NAME = {"}": "a comma too many", "'": "text needs double quotes"}
 # Hints for syntax from other languages, by its first characters.
 _FOREIGN = {
     ("//", "/*", "#"): "JSON has no comments",
@@ -22,6 +20,7 @@ _FOREIGN = {
 # Explanations for the messages of Python's parser, by their first words.
 _CAUSES = {
     "Unterminated string": "a double quote is never closed",
+    "Illegal trailing comma": "a comma too many",
     "Extra data": "more follows the end of the value",
     "Expecting ',' delimiter": "a comma or a closing bracket is missing",
     "Expecting ':' delimiter": "a colon is missing after the name",
@@ -81,11 +80,9 @@ def cause_of(error: json.JSONDecodeError) -> str:
     there = error.doc[error.pos : error.pos + 1]
     if not there and error.doc.strip():
         return "it ends too early"
-    if "property name" in error.msg and there in _NO_NAME:
-        return _NO_NAME[there]
+    if "property name" in error.msg and there == "'":
+        return "text needs double quotes"
     for starts, cause in _FOREIGN.items():
         if error.doc.startswith(starts, error.pos):
             return cause
-    if there == "]" and error.doc[: error.pos].rstrip().endswith(","):
-        return _NO_NAME["}"]
     return next((cause for said, cause in _CAUSES.items() if error.msg.startswith(said)), error.msg)

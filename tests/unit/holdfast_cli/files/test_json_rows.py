@@ -67,7 +67,7 @@ def test_a_value_that_is_no_text_is_stored_as_json(value, stored):
         ('{"key":"a","value":"base64:AP8="}', "value_b64"),
         ('{"key":"a","value":"x', "not JSON"),
         ("[" * 100_000, "too many levels"),
-        ('{"key":"a","value":' + "[" * 600 + "]" * 600 + "}", "too many levels"),
+        ('{"key":"a","value":' + "[" * 2000 + "]" * 2000 + "}", "too many levels"),
     ],
 )
 def test_a_bad_line_is_reported_and_the_others_are_loaded(line, problem):

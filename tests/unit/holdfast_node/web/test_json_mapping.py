@@ -28,7 +28,7 @@ from holdfast_node.web.json_mapping import STEP_BYTES, Printer, parsed
         ('{"put":{"ttlMs":1.5}}', "must be an integer"),
         ('{"put":{"ttlMs":true}}', "must be a number"),
         ('{"valueText":"\\ud800"}', "surrogate"),
-        pytest.param("[" * 15_000, "levels", id="deep"),
+        pytest.param("[" * 99_000, "levels", id="deep"),
         ('{"put":{"ttlMs":NaN}}', "must be a number"),
         ('{"put":{"ttlMs":1e999}}', "must be an integer"),
         ('{"valueText":7}', "must be a string, in quotes, is 7"),

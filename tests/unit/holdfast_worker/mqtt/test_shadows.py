@@ -17,7 +17,7 @@ from holdfast_worker.mqtt import shadows
         (b'{"state": {"reported": {"a": NaN}}}', 400, "Invalid JSON"),
         (b'{"state": {"reported": {"a": 1, "a": 2}}}', 400, "Invalid JSON"),
         (b'{"clientToken": "\\ud800"}', 400, "Invalid JSON"),
-        (b'{"a":' * 20_000, 400, "too many levels"),
+        (b'{"a":' * 20_000 + b"1" + b"}" * 20_000, 400, "too many levels"),
         (
             b'{"state": {"reported":' + b'{"a":' * 31 + b"1" + b"}" * 33,
             400,

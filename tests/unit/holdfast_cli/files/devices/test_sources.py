@@ -197,7 +197,7 @@ def test_the_features_of_a_thing_become_objects_in_both_sections(saved):
         ({"deviceId": "a", "desired": {"net": "@{mtu=9}", "$metadata": "@{net=}"}}, "-Depth"),
         (SHADOW | {"metadata": {"desired": {"leds": "@{timestamp=1}"}}}, "-Depth"),
         ('{"thingName": "café'.encode()[:-1], "cut off"),
-        ("[" * 5000 + '{"a":' * 5000, "too many levels"),
+        ('{"a":' * 200_000, "too many levels"),
     ],
     ids=lambda each: str(each)[:30],
 )
