@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
-      image: golang:1.26-bookworm  # .ci/tools installs packages of Debian 12
+      image: golang:1.27-bookworm  # .ci/tools installs packages of Debian 12
       options: --privileged --init  # tests mount disks and make network namespaces
     steps:
       - uses: actions/checkout@v6
@@ -27,15 +27,24 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v6
         with:
-          node-version: 22
-      - name: Install Python
-        run: |
-          git config --system --add safe.directory "$GITHUB_WORKSPACE"
-          apt-get update -qq
-          apt-get install -y -qq python3-venv
-      - uses: mamba-org/setup-micromamba@v3  # for the other Pythons, Redis and actionlint
+          node-version: 26
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
+      - name: Trust the checkout
+        run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v3  # for Redis, Helm and actionlint
         with:
           init-shell: none
+      - name: Install Maven
+        run: |
+          releases=https://repo.maven.apache.org/maven2/org/apache/maven/apache-maven
+          curl --fail --silent --show-error $releases/3.10.3/apache-maven-3.10.3-bin.tar.gz | tar -xzC /opt
+          echo /opt/apache-maven-3.10.3/bin >>"$GITHUB_PATH"
       - run: .ci/run
 
       - name: Run all extended tests, and allow no skips
@@ -50,7 +59,7 @@ jobs:
           grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" pyproject.toml \
             || { echo "The tag $GITHUB_REF_NAME is not the version in pyproject.toml." >&2; exit 1; }
           apt-get install -y -qq --no-install-recommends buildah
-          make dist BASE=docker.io/library/python:3.11-slim
+          make dist BASE=docker.io/library/python:3.15-slim
           make dist-cluster
       - uses: actions/upload-artifact@v6
         if: github.ref_type == 'tag'
@@ -69,5 +78,5 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.14"
+          python-version: "3.15"
       - run: .ci/laptop

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import hashlib
 import shutil
+import sys
 from pathlib import Path
 
 from tests.engines.steps import CACHE, require, run
 
 RELEASE = "bookworm"
 # The cloud kernel has NVMe and ext4 built in, so it needs no initrd.
-PACKAGES = "systemd-sysv,udev,dbus,linux-image-cloud-amd64,python3-venv,iproute2,procps,docker.io,iptables"
+PACKAGES = "systemd-sysv,udev,dbus,linux-image-cloud-amd64,ca-certificates,iproute2,procps,docker.io,iptables"
 BOOTED = "the shell has started"
 SHELL_UNIT = f"""\
 [Unit]
@@ -31,7 +32,7 @@ def mirror() -> str:
 
 def build() -> Path:
     """Returns a folder with the guest's files in `root`, and the same as the disk `root.img`."""
-    recipe = hashlib.sha256(f"{PACKAGES}{SHELL_UNIT}".encode()).hexdigest()[:8]
+    recipe = hashlib.sha256(f"{PACKAGES}{SHELL_UNIT}{sys.version}".encode()).hexdigest()[:8]
     folder = CACHE / f"{RELEASE}-{recipe}"
     if (folder / "root.img").exists():
         return folder
@@ -42,6 +43,8 @@ def build() -> Path:
     own_mounts = ["unshare", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child"]
     options = ["--variant=apt", "--dpkgopt=force-unsafe-io", f"--include={PACKAGES}"]
     run(*own_mounts, "mmdebstrap", *options, RELEASE, root, mirror())
+    shutil.copytree(sys.base_prefix, root / "usr/local/python", symlinks=True)  # Debian's own is too old
+    (root / "usr/local/bin/python3.15").symlink_to("../python/bin/python3.15")
     (root / "etc/hostname").write_text("guest\n")
     (root / "etc/hosts").write_text("127.0.0.1 localhost guest\n")
     (root / "etc/resolv.conf").write_text("")

@@ -32,14 +32,13 @@ def make_files() -> Path:
 
     def in_guest(commands: str) -> None:  # by chroot, which is much faster than emulation
         script = f'mount --bind {files} {root}/opt; exec chroot {root} sh -ec "$0"'
-        run(
-            "unshare", "--mount", "sh", "-ec", script, commands, env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
-        )
+        path = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+        run("unshare", "--mount", "sh", "-ec", script, commands, env={"PATH": path})
 
     if not (wheels / "complete").exists():
         shutil.rmtree(files, ignore_errors=True)
         run(sys.executable, "-m", "pip", "wheel", "--wheel-dir", wheels, f"{ROOT}[server]")
-        in_guest("python3 -m venv /opt/holdfast")
+        in_guest("python3.15 -m venv /opt/holdfast")
         (wheels / "complete").touch()
     run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", wheels, cwd=ROOT)
     for name in ("operator", "deploy"):

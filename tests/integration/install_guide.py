@@ -49,9 +49,13 @@ chown holdfast: /var/lib/holdfast; chmod 700 /var/lib/holdfast; umask 077; log=$
 setsid {as_user} $(sed -n 's/^ExecStart=//p' /etc/systemd/system/holdfast.service) >>$log 2>&1 </dev/null &
 echo $! > /opt/service.pid
 """
-HOST = """
+PYTHON = Path(sys.base_prefix).resolve()
+"""It may lie in /opt, and must stay visible there."""
+HOST = f"""
 cp -a /etc etc; mount --bind etc /etc
+mkdir python; mount --bind {PYTHON} python
 for folder in /opt /var/lib /var/log; do mount -t tmpfs -o mode=755 none $folder; done
+mkdir -p {PYTHON}; mount --move python {PYTHON}
 ip link set lo up; echo ready; exec sleep infinity
 """
 
@@ -78,7 +82,7 @@ class Machines:
             (programs / name).chmod(0o755)
         pipx = Path(shutil.which("pipx") or "pipx").parent if wheels else Path(sys.executable).parent
         self.environment = {
-            "PATH": f"{programs}:{folder}/.local/bin:{pipx}:/usr/sbin:/usr/bin:/sbin:/bin",
+            "PATH": f"{programs}:{folder}/.local/bin:{pipx}:{PYTHON}/bin:/usr/sbin:/usr/bin:/sbin:/bin",
             "HOME": str(folder),
             "PIP_NO_INDEX": "1",
             "PIP_FIND_LINKS": str(wheels),
