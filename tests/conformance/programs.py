@@ -24,7 +24,7 @@ def go(home: Path) -> Command:
 
 
 def java(home: Path) -> Command:
-    examples.need("default-jdk-headless maven", shutil.which("javac"), shutil.which("mvn"))
+    examples.need_java()
     shutil.copytree(DRIVERS, home, dirs_exist_ok=True)
     examples.run("mvn", "--batch-mode", "--quiet", "compile", cwd=home)
     return ["java", *examples.QUICK, "-cp", f"{home}/target/classes:{home}/target/dependency/*", "Driver"]

@@ -36,6 +36,12 @@ def need(packages: str, *found: str | bool | None) -> None:
         raise Missing(f"not installed: apt-get install {packages}")
 
 
+def need_java() -> None:
+    """Debian's packages are too old, so this does not name them."""
+    if not all(map(shutil.which, ("javac", "javap", "mvn"))):
+        raise Missing("not installed: JDK 25 and Maven 3.10")
+
+
 def go(module: Path, verb: str, *arguments: str | Path) -> None:
     """Runs `go build` or `go list` in a module."""
     if not shutil.which("go"):

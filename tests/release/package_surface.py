@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 import tempfile
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -15,7 +14,7 @@ from typing import Any, Final
 from xml.etree import ElementTree as ET
 
 from tests.clients.languages import node
-from tests.integration.example_programs import QUICK, go, need, run
+from tests.integration.example_programs import QUICK, go, need_java, run
 
 READERS: Final = Path(__file__).parent / "readers"
 JAVA_TYPE: Final = re.compile(
@@ -44,7 +43,7 @@ def describe_node(tree: Path) -> Described:
 
 def describe_java(tree: Path) -> Described:
     """The artifact, its public types with their members, and the names of its generated types."""
-    need("default-jdk-headless maven", shutil.which("javap"), shutil.which("mvn"))
+    need_java()
     package = tree / "client/java"
     run("mvn", "--batch-mode", "--quiet", "compile", cwd=package, environment={"MAVEN_OPTS": " ".join(QUICK)})
     project = ET.parse(package / "pom.xml").getroot()

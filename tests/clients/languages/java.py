@@ -1,13 +1,12 @@
 """The Maven artifact of client/java. As the README says, it goes into the user's local repository."""
 
-import shutil
 from pathlib import Path
 
 from tests.clients.languages import DRIVERS, Installed, mutated, readme_program
-from tests.integration.example_programs import QUICK, ROOT, need, run
+from tests.integration.example_programs import QUICK, ROOT, need_java, run
 
 PACKAGE = ROOT / "client/java"
-COPY_LIBRARIES = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
+COPY_LIBRARIES = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies"
 OPTIONAL = "-DincludeGroupIds=tools.jackson,com.fasterxml,org.springframework,commons-logging"
 
 
@@ -20,7 +19,7 @@ def javac(home: Path, *words: str | Path) -> None:
 
 
 def install(home: Path) -> Installed:
-    need("default-jdk-headless maven", shutil.which("javac"), shutil.which("mvn"))
+    need_java()
     readme = PACKAGE / "README.md"
     dependency = readme_program(readme, "xml")
     project = (DRIVERS / "pom.xml").read_text().replace("<dependencies>", f"<dependencies>{dependency}")

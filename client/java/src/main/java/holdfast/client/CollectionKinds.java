@@ -87,10 +87,13 @@ final class CollectionKinds {
     }
 
     static Comparator<?> comparatorOf(Object value) {
-        if (value instanceof SortedMap<?, ?> map) return map.comparator();
-        if (value instanceof PriorityQueue<?> queue) return queue.comparator();
-        if (value instanceof PriorityBlockingQueue<?> queue) return queue.comparator();
-        return value instanceof SortedSet<?> set ? set.comparator() : null;
+        return switch (value) {
+            case SortedMap<?, ?> map -> map.comparator();
+            case PriorityQueue<?> queue -> queue.comparator();
+            case PriorityBlockingQueue<?> queue -> queue.comparator();
+            case SortedSet<?> set -> set.comparator();
+            default -> null;
+        };
     }
 
     static boolean haveTheSameKeys(Map<?, ?> map, Map<?, ?> copy) {

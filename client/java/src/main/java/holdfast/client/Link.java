@@ -66,7 +66,7 @@ final class Link {
 
     void welcomed(long tookMs) {
         problem = null;
-        connectMs = Math.min(CONNECT_MS_MAX, Math.max(CONNECT_MS_MIN, 3 * tookMs));
+        connectMs = Math.clamp(3 * tookMs, CONNECT_MS_MIN, CONNECT_MS_MAX);
     }
 
     /** Its connection takes no more calls. */

@@ -150,11 +150,14 @@ final class Serialization {
             if (part instanceof Optional<?> optional) return new StoredOptional(optional.orElse(null));
             if (!CollectionKinds.isOfHibernate(part)) return part;
             if (CollectionKinds.isLazy(part)) throw new NotSerializableException("a lazy association is not loaded");
-            if (part instanceof SortedSet<?> set) return new TreeSet<>(set);
-            if (part instanceof SortedMap<?, ?> map) return new TreeMap<>(map);
-            if (part instanceof Set<?> set) return new LinkedHashSet<>(set);
-            if (part instanceof Map<?, ?> map) return new LinkedHashMap<>(map);
-            return part instanceof Collection<?> items ? new ArrayList<>(items) : part;
+            return switch (part) {
+                case SortedSet<?> set -> new TreeSet<>(set);
+                case SortedMap<?, ?> map -> new TreeMap<>(map);
+                case Set<?> set -> new LinkedHashSet<>(set);
+                case Map<?, ?> map -> new LinkedHashMap<>(map);
+                case Collection<?> items -> new ArrayList<>(items);
+                default -> part;
+            };
         }
     }
 

@@ -40,9 +40,7 @@ final class Threads {
     }
 
     static Thread daemon(String name, Runnable task) {
-        var thread = new Thread(task, name);
-        thread.setDaemon(true);
-        return thread;
+        return Thread.ofPlatform().name(name).daemon().unstarted(task);
     }
 
     private static final class CallbackThread extends ForkJoinWorkerThread {

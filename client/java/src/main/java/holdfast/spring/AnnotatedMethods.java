@@ -31,9 +31,10 @@ final class AnnotatedMethods {
 
     /** Whether Spring calls the cache for an annotation. It is slow, and only needed if another resolver is in between. */
     static boolean isCaller() {
-        var nearest = StackWalker.getInstance().walk(frames -> frames.map(StackWalker.StackFrame::getClassName)
-                .filter(name -> name.startsWith(INTERCEPTORS))
-                .findFirst());
+        var nearest = StackWalker.getInstance()
+                .walk(frames -> frames.map(StackWalker.StackFrame::getClassName)
+                        .filter(name -> name.startsWith(INTERCEPTORS))
+                        .findFirst());
         return nearest.filter(AbstractCacheInvoker.class.getName()::equals).isPresent();
     }
 

@@ -88,9 +88,9 @@ record CacheReads(Region region, ValueType type, TransactionWork transaction, Li
         if (ticket == null || !readsFreshRows(text, ticket)) return Found.UNCACHEABLE;
         return new Found(null, value -> {
             // It is encoded now, because the caller may change the object before the commit.
-            var fill = typed.prepareFill(text, ticket, type.fromResult(value));
-            if (transaction == null) fill.getAsBoolean();
-            else transaction.deferFill(region, text, fill::getAsBoolean);
+            Runnable fill = typed.prepareFill(text, ticket, type.fromResult(value))::getAsBoolean;
+            if (transaction == null) fill.run();
+            else transaction.deferFill(region, text, fill);
         });
     }
 

@@ -202,7 +202,8 @@ public record HoldfastProperties(
     }
 
     private <T> Optional<T> setting(String name, Function<Cache, T> field) {
-        return Optional.ofNullable(caches.get(name)).map(field).or(() -> Optional.of(cacheDefaults)
-                .map(field));
+        return Optional.ofNullable(caches.get(name))
+                .map(field)
+                .or(() -> Optional.of(cacheDefaults).map(field));
     }
 }

@@ -10,28 +10,25 @@ import org.aopalliance.intercept.MethodInvocation;
  */
 record InvocationFailures(MethodInterceptor interceptor) implements MethodInterceptor {
     /** Its only item is null until the call resolves a cache for a write. */
-    private static final ThreadLocal<LateFailures[]> OF_CALL = new ThreadLocal<>();
+    private static final ScopedValue<LateFailures[]> OF_CALL = ScopedValue.newInstance();
 
     /** Returns null unless this thread is in such a call. */
     static LateFailures ofThisCall() {
+        if (!OF_CALL.isBound()) return null;
         var slot = OF_CALL.get();
-        if (slot == null) return null;
         if (slot[0] == null) slot[0] = new LateFailures();
         return slot[0];
     }
 
     @Override
     public Object invoke(MethodInvocation invocation) throws Throwable {
-        var outer = OF_CALL.get();
         var slot = new LateFailures[1];
-        OF_CALL.set(slot);
         Object result;
         boolean hasReturned = false;
         try {
-            result = interceptor.invoke(invocation);
+            result = ScopedValue.where(OF_CALL, slot).call(() -> interceptor.invoke(invocation));
             hasReturned = true;
         } finally {
-            OF_CALL.set(outer);
             if (!hasReturned && slot[0] != null) slot[0].log();
         }
         if (slot[0] == null) return result;

@@ -86,8 +86,7 @@ class PipelineTest {
     }
 
     private Arrival lastArrival() {
-        var arrivals = node.arrivals();
-        return arrivals.get(arrivals.size() - 1);
+        return node.arrivals().getLast();
     }
 
     @Test

@@ -148,10 +148,12 @@ class UnconfirmedWritesTest {
 
     @Test
     void theErrorDoesNotHideTheReasonOfARollback() {
-        assertThrows(NumberFormatException.class, () -> cutOff.transactions().execute(status -> {
-            cutOff.writers().evictBefore(key, () -> {});
-            return Integer.parseInt("x");
-        }));
+        assertThrows(
+                NumberFormatException.class,
+                () -> cutOff.transactions().execute(status -> {
+                    cutOff.writers().evictBefore(key, () -> {});
+                    return Integer.parseInt("x");
+                }));
     }
 
     @Test
