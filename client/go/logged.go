@@ -24,7 +24,7 @@ var quoted = regexp.MustCompile(`(^|\W)b?(?:'(?:[^'\\]|\\.)*'?|"(?:[^"\\]|\\.)*"
 func loggedKey(prefix, key string) string {
 	digest := sha256.Sum256([]byte(key))
 	var text strings.Builder
-	for _, character := range strings.Split(prefix, "") {
+	for character := range strings.SplitSeq(prefix, "") {
 		if character != `"` && character != `\` {
 			character = strings.Trim(strconv.Quote(character), `"`)
 		}

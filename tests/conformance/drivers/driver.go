@@ -62,7 +62,7 @@ func connect(addresses string, files []string) *grpc.ClientConn {
 		security = grpc.WithTransportCredentials(credentials.NewTLS(&tls.Config{RootCAs: roots, Certificates: own}))
 	}
 	var state resolver.State
-	for _, address := range strings.Split(addresses, ",") {
+	for address := range strings.SplitSeq(addresses, ",") {
 		state.Addresses = append(state.Addresses, resolver.Address{Addr: address})
 	}
 	nodes := manual.NewBuilderWithScheme("nodes")
