@@ -1,11 +1,12 @@
 /* A device in C, on plain HTTP/2: no gRPC or protobuf library.
  *
- *   cc device.c -o device -lcurl -lcjson -lm
+ *   cc -std=c23 device.c -o device -lcurl -lcjson -lm
  *   ./device http://127.0.0.1:7400 NAME SECONDS
  *
  * For https://, set HOLDFAST_TLS_CA, and _CERT and _KEY or HOLDFAST_TOKEN.
  * cJSON keeps about 15 digits of a number, and strings up to a NUL.
  */
+#define _POSIX_C_SOURCE 200809L /* for nanosleep */
 #include <cjson/cJSON.h>
 #include <curl/curl.h>
 #include <math.h>
@@ -15,13 +16,13 @@
 #include <sys/random.h>
 #include <time.h>
 
-#define ROOM (160 * 1024) /* for the largest patch; your settings need less */
+constexpr size_t ROOM = 160 * 1024; /* for the largest patch; your settings need less */
 
 static unsigned char request[ROOM], response[ROOM];
 static size_t sent, received;
 static long status, retry_after_ms;
 static unsigned long long sequence; /* with it, a report that arrives late does not count */
-static int is_late;
+static bool is_late;
 static cJSON *settings; /* a real device keeps these two in one file */
 static char point[25];
 
@@ -50,7 +51,7 @@ static unsigned long long varint(size_t *at) {
     return value;
 }
 
-static size_t on_body(char *data, size_t one, size_t size, void *unused) {
+static size_t on_body(char *data, size_t, size_t size, void *) {
     if (received + size > ROOM) return 0;
     memcpy(response + received, data, size);
     received += size;
@@ -58,21 +59,21 @@ static size_t on_body(char *data, size_t one, size_t size, void *unused) {
 }
 
 /* Headers and trailers. */
-static size_t on_header(char *data, size_t one, size_t size, void *unused) {
+static size_t on_header(char *data, size_t, size_t size, void *) {
     char line[256];
     snprintf(line, sizeof line, "%.*s", (int)size, data);
     sscanf(line, "grpc-status: %ld", &status);
     sscanf(line, "holdfast-retry-after-ms: %ld", &retry_after_ms);
     if (sscanf(line, "holdfast-sequence: %llu", &sequence) == 1) /* the clock was ahead before the restart */
-        sequence += 1000, is_late = 1;
+        sequence += 1000, is_late = true;
     if (status > 0 && !strncmp(line, "grpc-message:", 13)) fputs(line, stderr);
     return size;
 }
 
 /* Sends the request; returns whether it has succeeded. */
-static int call(const char *url) {
+static bool call(const char *url) {
     CURL *curl = curl_easy_init();
-    struct curl_slist *headers = curl_slist_append(NULL, "content-type: application/grpc");
+    struct curl_slist *headers = curl_slist_append(nullptr, "content-type: application/grpc");
     headers = curl_slist_append(curl_slist_append(headers, "te: trailers"), "grpc-timeout: 120S");
     if (getenv("HOLDFAST_TOKEN") && *getenv("HOLDFAST_TOKEN") && !strncmp(url, "https:", 6)) {
         char line[256];
@@ -80,7 +81,7 @@ static int call(const char *url) {
         headers = curl_slist_append(headers, line);
     }
     for (int i = 1; i < 5; i++) request[i] = (sent - 5) >> (32 - 8 * i); /* a zero, then the length */
-    received = retry_after_ms = is_late = 0, status = -1;
+    received = retry_after_ms = 0, is_late = false, status = -1;
     curl_easy_setopt(curl, CURLOPT_URL, url);
     curl_easy_setopt(curl, CURLOPT_NOPROXY, "*");
     curl_easy_setopt(curl, CURLOPT_HTTP_VERSION, (long)CURL_HTTP_VERSION_2_PRIOR_KNOWLEDGE);
@@ -105,7 +106,7 @@ static void merge(cJSON *target, const cJSON *patch) {
     for (const cJSON *field = patch->child; field; field = field->next) {
         cJSON *old = cJSON_GetObjectItemCaseSensitive(target, field->string);
         if (!cJSON_IsObject(field) || !cJSON_IsObject(old))
-            cJSON_DeleteItemFromObjectCaseSensitive(target, field->string), old = NULL;
+            cJSON_DeleteItemFromObjectCaseSensitive(target, field->string), old = nullptr;
         if (cJSON_IsObject(field))
             merge(old ? old : cJSON_AddObjectToObject(target, field->string), field);
         else if (!cJSON_IsNull(field))
@@ -117,7 +118,7 @@ static void merge(cJSON *target, const cJSON *patch) {
 static int sync_once(const char *url, const char *name) {
     char *report = cJSON_PrintUnformatted(settings), next[sizeof point] = "";
     /* Settings matter more than reports. */
-    int is_refused = status == 3 || (status == 9 && !is_late) || (status == 8 && !retry_after_ms);
+    bool is_refused = status == 3 || (status == 9 && !is_late) || (status == 8 && !retry_after_ms);
     sent = 5;
     add(1, "fleet"), add(2, name), add(3, point), add(4, is_refused ? "" : report);
     request[sent++] = 5 << 3, request[sent++] = 1; /* replace */
@@ -126,7 +127,7 @@ static int sync_once(const char *url, const char *name) {
     if (!call(url)) return -1;
 
     size_t patch_at = 0, patch_size = 0;
-    int full = 0;
+    bool full = false;
     for (size_t at = 5; at < received;) {
         unsigned long long tag = varint(&at), value = varint(&at);
         if (tag == 3 << 3) full = value;
@@ -147,20 +148,20 @@ static int sync_once(const char *url, const char *name) {
     return patch_size > 0;
 }
 
-static double chance(void) {
+static double chance() {
     unsigned short bits = 0;
     return getrandom(&bits, sizeof bits, 0) > 0 ? bits / 65536.0 : 0.5;
 }
 
 static void rest(double seconds) {
-    nanosleep(&(struct timespec){seconds, 1e9 * fmod(seconds, 1)}, NULL);
+    nanosleep(&(struct timespec){seconds, 1e9 * fmod(seconds, 1)}, nullptr);
 }
 
 int main(int count, char **words) {
     if (count != 4 || atof(words[3]) <= 0) return fputs("usage: device URL NAME SECONDS\n", stderr), 2;
     char url[512];
     snprintf(url, sizeof url, "%s/holdfast.v1.Devices/Sync", words[1]);
-    settings = cJSON_CreateObject(), sequence = time(NULL) * 1000ULL;
+    settings = cJSON_CreateObject(), sequence = time(nullptr) * 1000ULL;
     for (double pause = 1;;) {
         int result = sync_once(url, words[2]);
         pause = result < 0 ? fmin(2 * pause, 300) : 1;

@@ -291,7 +291,7 @@ def program(language, home, address):
         return [home / "bin/device", address, "lamp-go"]
     if language == "c":
         programs.need("libcurl4-openssl-dev libcjson-dev", Path("/usr/include/cjson").exists())
-        flags = ("-Wall", "-Werror", "-lcurl", "-lcjson", "-lm")
+        flags = ("-std=c23", "-Wall", "-Wextra", "-Wpedantic", "-Werror", "-lcurl", "-lcjson", "-lm")
         programs.run("cc", programs.EXAMPLES / "device/device.c", *flags, cwd=home)
         return [home / "a.out", f"https://{address}", "lamp-c", "0.2"]
     return [sys.executable, programs.EXAMPLES / "device/device.py", address, "lamp-python"]
