@@ -8,6 +8,8 @@ const CACHE_MANAGER = /[\\/](cache-manager|@cacheable[\\/]utils)[\\/]dist[\\/]/;
 const NEST_INTERCEPTOR = /[\\/]cache\.interceptor\.js$/;
 /** The function in which wrap runs. Its name survives a bundler that does not minify. */
 const WRAP = "coalesceAsync";
+/** It has a name in cache-manager 7.2.12, and none in 7.2.9. */
+const REFRESH_NAMES = new Set<unknown>(["refresh", null]);
 
 interface Frame {
   readonly file: string;
@@ -19,9 +21,9 @@ export function findCaller(): Caller {
   const frames = framesOfLibraries();
   if (frames.some(({ name }) => name === WRAP)) return "wrap";
   if (frames.some(({ file }) => NEST_INTERCEPTOR.test(file))) return "interceptor";
-  // A refresh is a callback of cache-manager, without a name, which awaits its `set`.
+  // A refresh is a callback of cache-manager, which awaits its `set`.
   const [callee, outermost] = frames.slice(-2);
-  const isRefresh = callee?.name === "set" && outermost?.name === null && CACHE_MANAGER.test(callee.file);
+  const isRefresh = callee?.name === "set" && REFRESH_NAMES.has(outermost?.name) && CACHE_MANAGER.test(callee.file);
   return isRefresh ? "refresh" : "program";
 }
 
