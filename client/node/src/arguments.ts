@@ -2,7 +2,7 @@
 import { setMaxListeners } from "node:events";
 import { isUint8Array } from "node:util/types";
 import { toError } from "./errors";
-import { InexactError, withBigints } from "./exact-json";
+import { bigintAsInteger, InexactError } from "./exact-json";
 import type { Bytes } from "./types";
 import type { Binary } from "./wire/protobuf";
 
@@ -122,7 +122,7 @@ export function json(value: unknown, name: string, replace = (part: unknown, _or
 
 export function jsonObject(value: unknown, name: string): string {
   if (!isRecord(value)) wrong(name, "an object", value);
-  const encoded = withBigints((replace) => json(value, name, replace));
+  const encoded = json(value, name, bigintAsInteger);
   return encoded.startsWith("{") ? encoded : invalid(name, "must be an object, but its toJSON returns something else");
 }
 

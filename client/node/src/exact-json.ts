@@ -16,7 +16,6 @@ const LONG_NUMBER = /[\d.]{16}/;
 const NEEDS_CARE = /\n\r\r|[\d.]{16}|":+(base64|bigint):/;
 /** Stands for a marked part during `JSON.parse`. No stored text can know it. */
 const STAND_IN = randomUUID();
-const BIGINT_STAND_IN = new RegExp(`"${STAND_IN}(-?\\d+)"`, "g");
 
 type Convert = (part: unknown) => unknown;
 const asItIs: Convert = (part) => part;
@@ -87,24 +86,18 @@ export function parse(text: string): unknown {
 /** Parses plain JSON. An integer that a number cannot hold safely becomes whatever `convert` makes of its digits. */
 export function parseLarge(text: string, convert: (digits: string) => unknown): unknown {
   if (!LONG_NUMBER.test(text)) return JSON.parse(text);
-  const plain = text.replace(TOKEN, (token) =>
-    /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${STAND_IN}${token}"` : token,
-  );
-  return JSON.parse(plain, (_, part) =>
-    typeof part === "string" && part.startsWith(STAND_IN) ? convert(part.slice(STAND_IN.length)) : part,
+  return JSON.parse(text, (_, part, { source = "" }) =>
+    /^-?\d+$/.test(source) && !Number.isSafeInteger(part) ? convert(source) : part,
   );
 }
 
 /**
- * Lets `write` produce plain JSON in which each bigint is an integer. It must pass every part through `replace`, after
- * and before its `toJSON`, because many programs give bigints a `toJSON` that returns a string.
+ * Has `JSON.stringify` write a bigint as an integer. It looks at the part after and before its `toJSON`, because many
+ * programs give bigints a `toJSON` that returns a string.
  */
-export function withBigints(write: (replace: (part: unknown, original: unknown) => unknown) => string): string {
-  const text = write((part, original) => {
-    const exact = typeof original === "bigint" ? original : part;
-    return typeof exact === "bigint" ? `${STAND_IN}${exact}` : part;
-  });
-  return text.replace(BIGINT_STAND_IN, "$1");
+export function bigintAsInteger(part: unknown, original: unknown): unknown {
+  const exact = typeof original === "bigint" ? original : part;
+  return typeof exact === "bigint" ? JSON.rawJSON(`${exact}`) : part;
 }
 
 /** Whether the array has no holes, and no fields besides its items. */

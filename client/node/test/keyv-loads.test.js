@@ -3,11 +3,12 @@ const assert = require("node:assert/strict");
 const { test } = require("node:test");
 const { createCache } = require("cache-manager");
 const { KeyvHoldfast } = require("holdfast-client/keyv");
-const { Keyv } = require("keyv");
+const { Keyv: Keyv5 } = require("keyv");
+const { Keyv: Keyv6 } = require("keyv6");
 const { intercept } = require("./cache.interceptor");
 const { startWithKeys } = require("./fake-keys");
 
-async function startTwo(context) {
+async function startTwo(context, Keyv = Keyv5) {
   const { client, other, ...rest } = await startWithKeys(context);
   const [here, there] = [client, other].map(
     (each) => new Keyv({ store: new KeyvHoldfast(each, { prefix: "a/", ttlMs: 60_000 }) }),
@@ -41,11 +42,15 @@ const CHANGES = {
   "another process's set": ({ there }) => there.set("1", "new"),
 };
 
-for (const [name, change] of Object.entries(CHANGES)) {
+for (const [version, Keyv] of Object.entries({ 5: Keyv5, 6: Keyv6 })) {
+  for (const [name, change] of Object.entries(CHANGES)) testChange(name, change, version, Keyv);
+}
+
+function testChange(name, change, version, Keyv) {
   const left = name.endsWith("set") ? "new" : undefined;
 
-  test(`${name} wins over a wrap, an interceptor and a refresh`, async (context) => {
-    const started = await startTwo(context);
+  test(`${name} wins over a wrap, an interceptor and a refresh, under Keyv ${version}`, async (context) => {
+    const started = await startTwo(context, Keyv);
     const { manager, there } = started;
     const load = async () => {
       await change(started);
@@ -65,8 +70,8 @@ for (const [name, change] of Object.entries(CHANGES)) {
     assert.equal(await there.get("1"), left);
   });
 
-  test(`a program's set is stored after a miss and ${name}`, async (context) => {
-    const started = await startTwo(context);
+  test(`a program's set is stored after a miss and ${name}, under Keyv ${version}`, async (context) => {
+    const started = await startTwo(context, Keyv);
     const { here, there, manager } = started;
     for (const caller of [here, manager]) {
       await there.delete("1");

@@ -149,7 +149,7 @@ test("a node that is taking a large frame is given up only when it stops", async
   });
   for (let step = 0; step < 3; step++) {
     // More than the window and the buffer hold, so the client has heard from the node.
-    for (let taken = 0; taken < 2 ** 19; ) {
+    for (let taken = 0; taken < 2 ** 19;) {
       const chunk = stream.read();
       if (chunk) taken += chunk.length;
       else await once(stream, "readable");

@@ -1,9 +1,10 @@
 // Spans and metrics, as the SDK of OpenTelemetry receives them.
 const assert = require("node:assert/strict");
 const { test } = require("node:test");
-const { metrics } = require("@opentelemetry/api");
+const otel = require("@opentelemetry/api");
+const { AsyncLocalStorageContextManager } = require("@opentelemetry/context-async-hooks");
 const { MeterProvider, MetricReader } = require("@opentelemetry/sdk-metrics");
-const { NodeTracerProvider } = require("@opentelemetry/sdk-trace-node");
+const { TracerProvider } = require("@opentelemetry/sdk-trace");
 const { failed, start } = require("./fake-node");
 
 test("an SDK that is set up late sees calls and loads, and traced calls stay on the stream", async (context) => {
@@ -11,9 +12,10 @@ test("an SDK that is set up late sees calls and loads, and traced calls stay on 
   node.welcome.takesTraces = true;
   const spans = {};
   const onEnd = (span) => Object.assign(spans, { [span.name.replace("holdfast.", "")]: span });
-  new NodeTracerProvider({ spanProcessors: [{ onStart() {}, onEnd }] }).register();
+  otel.context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
+  otel.trace.setGlobalTracerProvider(new TracerProvider({ spanProcessors: [{ onStart() {}, onEnd }] }));
   const reader = new MetricReader();
-  metrics.setGlobalMeterProvider(new MeterProvider({ readers: [reader] }));
+  otel.metrics.setGlobalMeterProvider(new MeterProvider({ readers: [reader] }));
   const headers = {};
   node.calls.serve(({ method, call, respond }) => {
     [headers[method]] = call.metadata.get("traceparent");

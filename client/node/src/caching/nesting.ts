@@ -22,6 +22,5 @@ export async function enclose<Value>(load: Load, run: () => Promise<Value>): Pro
     return await storage.run([...enclosingLoads(), load], run);
   } finally {
     running.delete(load);
-    if (!running.size) storage.disable(); // Before Node.js 24, it slows down every promise of the process.
   }
 }

@@ -107,7 +107,7 @@ class Write extends KeyOperation {
 class Put extends Write {
   lastingValue(): Buffer | undefined {
     let value = NO_BYTES;
-    for (const reader = new Reader(this.encoded); reader.next(); ) {
+    for (const reader = new Reader(this.encoded); reader.next();) {
       if (reader.field === 1) value = reader.bytes();
       else if (reader.field === 2)
         return undefined; // It has a TTL.

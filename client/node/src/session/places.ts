@@ -1,5 +1,5 @@
 // The place of a key in a hashed namespace: 8 bytes of BLAKE2b of its unit, followed by the key.
-import { blake2b } from "@noble/hashes/blake2";
+import { blake2b } from "../generated/hashes/blake2";
 import { type Binary, toBuffer } from "../wire/protobuf";
 
 const HASH = { dkLen: 8 };

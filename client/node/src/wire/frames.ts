@@ -99,7 +99,7 @@ export function encodeFrame(frame: Frame): Buffer {
 
 export function decodeResponse(bytes: Buffer): StreamResponse {
   const response = new StreamResponse();
-  for (const reader = new Reader(bytes); reader.next(); ) {
+  for (const reader = new Reader(bytes); reader.next();) {
     if (reader.field === 2) response.answers.push(readAnswers(reader.message()));
     else if (reader.field === 1) response.welcome = decode("Welcome", reader.bytes());
     else if (reader.field === 3) response.goodbye = reader.uint() !== 0;
