@@ -1140,7 +1140,9 @@ type DeviceRecord_Inheritance struct {
 	// A JSON object with the group that gave each path in 0.7.0, although an older one has the same priority.
 	Winners string `protobuf:"bytes,5,opt,name=winners,proto3" json:"winners,omitempty"`
 	// A digest of the rules that `desired` was composed from. 0: the device was in no group.
-	Digest        uint64 `protobuf:"fixed64,6,opt,name=digest,proto3" json:"digest,omitempty"`
+	Digest uint64 `protobuf:"fixed64,6,opt,name=digest,proto3" json:"digest,omitempty"`
+	// The former defaults that the device may still echo: each has the CRC-32 of its path above that of its value.
+	Former        []uint64 `protobuf:"fixed64,7,rep,packed,name=former,proto3" json:"former,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1217,6 +1219,13 @@ func (x *DeviceRecord_Inheritance) GetDigest() uint64 {
 	return 0
 }
 
+func (x *DeviceRecord_Inheritance) GetFormer() []uint64 {
+	if x != nil {
+		return x.Former
+	}
+	return nil
+}
+
 // A JSON Pointer, beginning with the section, that a write has deleted or replaced.
 type DeviceRecord_Intents_Erasure struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1274,7 +1283,7 @@ var File_holdfast_v1_device_record_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
-	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xc3\x17\n" +
+	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xdb\x17\n" +
 	"\fDeviceRecord\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x1e\n" +
@@ -1382,14 +1391,15 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\aErasure\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevisionB\x13\n" +
-	"\x11_initial_revision\x1a\xad\x01\n" +
+	"\x11_initial_revision\x1a\xc5\x01\n" +
 	"\vInheritance\x12\x1c\n" +
 	"\tinherited\x18\x01 \x01(\tR\tinherited\x12\x14\n" +
 	"\x05unset\x18\x02 \x01(\tR\x05unset\x12\x1c\n" +
 	"\tfallbacks\x18\x03 \x01(\tR\tfallbacks\x12\x1a\n" +
 	"\bproblems\x18\x04 \x01(\tR\bproblems\x12\x18\n" +
 	"\awinners\x18\x05 \x01(\tR\awinners\x12\x16\n" +
-	"\x06digest\x18\x06 \x01(\x06R\x06digestB\v\n" +
+	"\x06digest\x18\x06 \x01(\x06R\x06digest\x12\x16\n" +
+	"\x06former\x18\a \x03(\x06R\x06formerB\v\n" +
 	"\t_heard_msB\x0e\n" +
 	"\f_row_versionB\x0f\n" +
 	"\r_row_revisionB\x0e\n" +

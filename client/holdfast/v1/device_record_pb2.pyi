@@ -374,6 +374,7 @@ class DeviceRecord(_message.Message):
         PROBLEMS_FIELD_NUMBER: _builtins.int
         WINNERS_FIELD_NUMBER: _builtins.int
         DIGEST_FIELD_NUMBER: _builtins.int
+        FORMER_FIELD_NUMBER: _builtins.int
         inherited: _builtins.str
         """A JSON object with the inherited paths of each group. The name "" has the fallbacks that apply."""
         unset: _builtins.str
@@ -388,6 +389,10 @@ class DeviceRecord(_message.Message):
         """A JSON object with the group that gave each path in 0.7.0, although an older one has the same priority."""
         digest: _builtins.int
         """A digest of the rules that `desired` was composed from. 0: the device was in no group."""
+        @_builtins.property
+        def former(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+            """The former defaults that the device may still echo: each has the CRC-32 of its path above that of its value."""
+
         def __init__(
             self,
             *,
@@ -397,10 +402,11 @@ class DeviceRecord(_message.Message):
             problems: _builtins.str = ...,
             winners: _builtins.str = ...,
             digest: _builtins.int = ...,
+            former: _abc.Iterable[_builtins.int] | None = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "fallbacks", b"fallbacks", "inherited", b"inherited", "problems", b"problems", "unset", b"unset", "winners", b"winners"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "fallbacks", b"fallbacks", "former", b"former", "inherited", b"inherited", "problems", b"problems", "unset", b"unset", "winners", b"winners"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -6,7 +6,15 @@ import copy
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any
 
-from holdfast._shared.documents import composing, confirmation, intents, layers, marks, patches
+from holdfast._shared.documents import (
+    composing,
+    confirmation,
+    former_defaults,
+    intents,
+    layers,
+    marks,
+    patches,
+)
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.patches import Json, Path
 from holdfast._shared.documents.path_set import PathSet
@@ -66,10 +74,12 @@ class Edit:
                     setattr(changes, name, patches.encoded(changed))
         if "desired" in self._given:
             self._change_settings(document, settings, changes, untried)
-            return bool(changes.labels or changes.reported or changes.desired or changes.resent)
-        if (changes.labels or settings.has_room) and (changed := settings.refresh()):
+        elif (changes.labels or settings.has_room) and (changed := settings.refresh()):
             changes.desired = patches.encoded(changed)
-        return bool(changes.labels or changes.reported)
+        if report := self._given.get("reported"):
+            former_defaults.hear(document.record, report)
+        has_new_settings = "desired" in self._given and (changes.desired or changes.resent)
+        return bool(changes.labels or changes.reported or has_new_settings)
 
     def _patch(self, name: str, before: Json) -> Json:
         """Returns the patch of a section, with the deletions that `replace_paths` stands for."""
@@ -89,8 +99,9 @@ class Edit:
             for path, value in again.items():
                 patches.put(resent, path, value)
             changes.resent = patches.encoded(resent)
-        patch = self._patch("desired", before)
-        if (own := self._decide(document, settings, patch, untried)) is None:
+        patch, echoes = self._patch("desired", before), self._echoes(settings)
+        patch = _without(patch, echoes) if echoes else patch
+        if (own := self._decide(document, settings, patch, untried, echoes)) is None:
             document.patch("desired", patch, replace=self._replace, again=again, section=section)
         else:
             settings.store(settings.compose(own), again=again, section=section)
@@ -99,8 +110,17 @@ class Edit:
         if changed := patches.difference(before, section.values):
             changes.desired = patches.encoded(changed)
 
+    def _echoes(self, settings: Settings) -> set[Path]:
+        """Returns the fields that only acknowledge a default late or early, and so are left out."""
+        if not (self._from_device or ("reported" in self._given and not self._replace)):
+            return set()
+        given, report = patches.fields(self._given["desired"]), self._given.get("reported")
+        if not self._from_device:
+            given = {path: value for path, value in given.items() if patches.at(report, path) == value}
+        return settings.echoes_among(given)
+
     def _decide(
-        self, document: Document, settings: Settings, patch: Json, untried: list[Path]
+        self, document: Document, settings: Settings, patch: Json, untried: list[Path], echoes: set[Path]
     ) -> Json | None:
         """Records who holds the fields now. Returns the own values, unless the patch alone decides."""
         if self._is_row:
@@ -113,7 +133,7 @@ class Edit:
             document.set_row_deleted(False)
         if not document.record.marks and (settings.are_all_own or self._only_changes_own(settings, patch)):
             return None
-        return self._own_after_patch(document, settings, patch, untried)
+        return self._own_after_patch(document, settings, patch, untried, echoes)
 
     def _only_changes_own(self, settings: Settings, patch: Json) -> bool:
         """Returns whether a patch just gives own fields other values, so that no default comes or goes."""
@@ -128,10 +148,11 @@ class Edit:
         return True
 
     def _own_after_patch(
-        self, document: Document, settings: Settings, patch: Json, untried: list[Path]
+        self, document: Document, settings: Settings, patch: Json, untried: list[Path], echoes: set[Path]
     ) -> Json:
         own, written = settings.own, self._set_by_hand(settings.before)
         decided = self._changed_by_device(settings.before) if self._from_device else written
+        written, decided = ([at for at in paths if at not in echoes] for paths in (written, decided))
         awaited = [path for mark in document.record.marks[:] for path in marks.awaited_paths(mark)]
         if document.record.marks:
             stack = layers.Stack(document, own)
@@ -234,6 +255,15 @@ def _reset_paths(texts: Sequence[str]) -> list[Path]:
     if ("",) in (paths := _paths_of([text.removeprefix("/") for text in texts], "reset_paths")):
         raise invalid("reset_paths", "has an empty path: name a field, such as net/mtu")
     return paths
+
+
+def _without(patch: Json, paths: Collection[Path]) -> Json:
+    """Unlike `composing.without`, it keeps the deletions of a patch."""
+    rest: Json = {}
+    for path, value in patches.fields(patch).items():
+        if path not in paths:
+            patches.put(rest, path, value)
+    return rest
 
 
 def _saved(stack: layers.Stack, own: Json) -> Json:

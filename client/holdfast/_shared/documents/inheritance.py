@@ -67,7 +67,7 @@ class Inheritance:
             _text(self.problems),
             _text(_by_pointer(self.winners)) if self.winners else "",
         )
-        if digest or any(after):
+        if digest or any(after) or stored.former:
             stored.inherited, stored.unset, stored.fallbacks, stored.problems, stored.winners = after
             stored.digest = digest
         else:

@@ -18,7 +18,17 @@ from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.device_rules import NO_RULES, DeviceRules
-from holdfast._shared.documents import composing, layers, marks, old_marks, patches, rows, schema, trials
+from holdfast._shared.documents import (
+    composing,
+    former_defaults,
+    layers,
+    marks,
+    old_marks,
+    patches,
+    rows,
+    schema,
+    trials,
+)
 from holdfast._shared.documents.composing import Composed, Offer
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.groups import Default, GroupRule, State, Trials
@@ -165,6 +175,20 @@ class Settings:
         """Returns the fields that the device inherits, or may inherit because it has no value for them."""
         lacking = (at for at in self._default_paths(self.rules()) if patches.at(self.before, at) is None)
         return {*self.notes.inherited, *lacking}
+
+    def echoes_among(self, given: Mapping[Path, Any]) -> set[Path]:
+        """Returns the fields in which a device only repeats a default that the stored settings lack.
+
+        That is a former one, or one that a full namespace has sent without storing it.
+        """
+        record, before = self._document.record, self.before
+        new = {at: it for at, it in given.items() if it is not None}
+        new = {at: it for at, it in new.items() if not patches.agrees(patches.at(before, at), it)}
+        echoes = {at for at, it in new.items() if former_defaults.has(record, at, it)}
+        if new and not self.are_current:
+            sources = self.compose(self.own).composed.sources
+            echoes |= {at for at in new.keys() & sources if patches.agrees(sources[at][1].value, new[at])}
+        return echoes
 
     def unset(self, paths: Collection[Path], but: Collection[Path] = ()) -> None:
         """Keeps away the defaults that the device's groups have now at, above or below these paths.
@@ -401,6 +425,7 @@ class Settings:
         gone = [path for path in self.notes.inherited.keys() - inherited.keys() if self._is_default(path)]
         gone = sorted(path for path in gone if patches.at(desired, path) is None)
         self.lost = {path: patches.at(self.before, path) for path in gone if not unset.overlaps(path)}
+        former_defaults.remember(document.record, self._replaced_defaults(desired))
         notes = replace(self.notes, inherited=inherited)
         notes.unset = self._unset_after(desired)
         notes.fallbacks = self._fallbacks_after(composition, [at for at in gone if at not in unsent])
@@ -412,6 +437,10 @@ class Settings:
         has_new_notes = notes.store(document.record, digest)
         document.must_be_stored |= has_new_notes
         document.has_recomposed |= has_new_notes or has_new_rules
+
+    def _replaced_defaults(self, desired: Json) -> dict[Path, Any]:
+        had = ((at, patches.at(self.before, at)) for at in self.notes.inherited if self._is_default(at))
+        return {at: it for at, it in had if not patches.is_identical(patches.at(desired, at), it)}
 
     def _unset_after(self, desired: Json) -> list[Path]:
         """A value ends an unset, unless it comes from an ordinary rollout or from the undo of one.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from holdfast._shared.documents import crash_signals, intents, marks, patches, views
+from holdfast._shared.documents import crash_signals, former_defaults, intents, marks, patches, views
 from holdfast._shared.documents.document import MIXED, Document
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.patches import Json
@@ -70,6 +70,8 @@ class Sync(Patching):
             document.record_intents(intents.erased({"reported": self._report}, self.request.replace))
         if attempt.may_write:
             Settings(document, attempt.conditions).refresh()
+        if self._report:
+            former_defaults.hear(document.record, self._report)
         return has_changed
 
     def hear(self, document: Document) -> bool:

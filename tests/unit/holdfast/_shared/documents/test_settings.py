@@ -273,3 +273,74 @@ def test_values_of_an_unknown_group_outlast_a_trial_of_that_name_but_not_a_move(
 
     lamp.update(labels={"customer": "birch"})
     assert lamp.stored() == {}
+
+
+def echo(lamp, how, **values):
+    fields = {"from_device": True} if how == "from the device" else {"reported": values}
+    lamp.update(desired=values, **fields)
+
+
+HOWS = pytest.mark.parametrize("how", ["from the device", "with a report"])
+
+
+@HOWS
+@pytest.mark.parametrize(
+    ("write", "expected"),
+    [
+        ({"labels": {"customer": "nobody"}}, {}),
+        ({"labels": {"customer": "birch"}}, {"net": {"psk": "birch"}}),
+        ({"desired": {"net": {"psk": "own"}}}, {"net": {"psk": "own"}}),
+    ],
+)
+def test_the_late_echo_of_a_former_default_does_not_bring_it_back(lamp, how, write, expected):
+    for name in ("acme", "birch"):
+        lamp.group(name, {"net": {"psk": name}}, customer=name)
+    lamp.update(labels={"customer": "acme"})
+    lamp.sync()
+    lamp.update(**write)
+
+    for _ in range(2):
+        echo(lamp, how, net={"psk": "acme"}, dial=1)
+
+    assert lamp.stored() == expected | {"dial": 1}
+
+
+@HOWS
+def test_a_device_may_choose_a_former_default_once_it_has_reported_the_present_one(lamp, how):
+    lamp.update(desired={})
+    for level in range(50, 70):
+        lamp.group("all", {"level": level})
+        lamp.sync()
+    for late in (50.0, 68):
+        echo(lamp, how, level=late)
+        assert lamp.stored() == {"level": 69}
+
+    lamp.sync(level=69)
+    echo(lamp, how, level=68)
+
+    assert lamp.sync() == {"level": 68}
+
+
+def test_an_operator_may_set_a_former_default(lamp):
+    lamp.group("acme", {"pin": 1}, customer="acme")
+    lamp.update(labels={"customer": "acme"})
+    lamp.update(labels={"customer": "birch"})
+
+    lamp.update(desired={"pin": 1})
+
+    assert lamp.stored() == {"pin": 1}
+
+
+@HOWS
+def test_the_echo_of_a_default_that_a_full_namespace_could_not_store_leaves_it_inherited(lamp, how):
+    lamp.group("acme", {"pin": 1}, customer="acme")
+    lamp.update(labels={"customer": "acme"})
+    lamp.group("acme", {"pin": 2})
+    lamp.keys.is_full = True
+    assert lamp.sync() == {"pin": 2}
+    lamp.keys.is_full = False
+
+    echo(lamp, how, pin=2)
+    lamp.update(labels={"customer": "birch"})
+
+    assert lamp.stored() == {}
