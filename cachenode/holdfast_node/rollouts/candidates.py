@@ -6,11 +6,12 @@ from collections.abc import Collection
 
 from holdfast._shared.documents import layers, marks, patches, schema, trials
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.fitting import WITHHELD
 from holdfast._shared.documents.groups import GroupRule
 from holdfast._shared.documents.marks import Field
 from holdfast._shared.documents.patches import Path
 from holdfast._shared.documents.path_set import PathSet
-from holdfast._shared.documents.settings import WITHHELD, Composition, Conditions, Settings
+from holdfast._shared.documents.settings import Composition, Conditions, Settings
 from holdfast._shared.protocol.argument_types import invalid
 
 from holdfast_node.rollouts.change import Change, Draft, check_unless_broken, draft_of

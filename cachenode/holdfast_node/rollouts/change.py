@@ -17,10 +17,11 @@ from holdfast._shared.documents import (
     withdrawal,
 )  # fmt: skip
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.fitting import SMALL_CHARS, check_limits
 from holdfast._shared.documents.marks import Field, Holder, Mark, Restored
 from holdfast._shared.documents.patches import Json, Path
 from holdfast._shared.documents.selection import Selection
-from holdfast._shared.documents.settings import SMALL_CHARS, Composition, Conditions, Settings, check_limits
+from holdfast._shared.documents.settings import Composition, Conditions, Settings
 from holdfast._shared.rollouts import mark_id
 from holdfast.errors import InvalidError
 from holdfast.v1 import rollouts_pb2 as pb

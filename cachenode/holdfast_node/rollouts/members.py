@@ -12,10 +12,11 @@ from typing import Any, Final
 from holdfast._shared.documents import marks, patches, trials
 from holdfast._shared.documents.confirmation import SHOWN_CHARS_MAX, Confirmations
 from holdfast._shared.documents.document import HEARD_EVERY_MS, Document
+from holdfast._shared.documents.fitting import SMALL_CHARS
 from holdfast._shared.documents.groups import GroupRule, State
 from holdfast._shared.documents.marks import Mark
 from holdfast._shared.documents.patches import Path
-from holdfast._shared.documents.settings import SMALL_CHARS, Composition, Settings
+from holdfast._shared.documents.settings import Composition, Settings
 from holdfast._shared.rollouts import Action, Outcome
 
 from holdfast_node.rollouts.candidates import check_fit

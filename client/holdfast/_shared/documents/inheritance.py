@@ -56,6 +56,10 @@ class Inheritance:
             notes.winners = _by_path(stored.winners)
         return notes
 
+    def is_default(self, path: Path) -> bool:
+        """Returns whether a group has given the field."""
+        return self.inherited.get(path, FALLBACK) != FALLBACK
+
     def store(self, record: DeviceRecord, digest: int = 0) -> bool:
         """Puts it into a record. Returns whether more than the digest has changed."""
         stored = record.inheritance

@@ -3,8 +3,7 @@
 Invariants:
 - Every write of `desired`, of the labels or of a row goes through `Settings.store`. So `desired` is what the
   groups with the stored digest compose, and a write under the same groups need not compose it again.
-- A default that the rules no longer give always goes. One that is new to the device is *withheld* if it would
-  break the schema or a limit.
+- A default that the rules no longer give always goes. One that does not fit is withheld (fitting.py).
 - Nothing is composed or noted until the namespace has adopted its groups, because 0.7.0 would not keep it up.
 
 See docs/internals/groups.md.
@@ -31,23 +30,18 @@ from holdfast._shared.documents import (
 )
 from holdfast._shared.documents.composing import Composed, Offer
 from holdfast._shared.documents.document import Document
-from holdfast._shared.documents.groups import Default, GroupRule, State, Trials
+from holdfast._shared.documents.fallbacks import add_reported, end_fallbacks, fallbacks_after, trusts_report
+from holdfast._shared.documents.fitting import WITHHELD, Fitting
+from holdfast._shared.documents.groups import GroupRule, State, Trials
 from holdfast._shared.documents.inheritance import FALLBACK, Inheritance
 from holdfast._shared.documents.marks import Mark
 from holdfast._shared.documents.patches import Json, Path
 from holdfast._shared.documents.path_set import PathSet
-from holdfast._shared.documents.section import Section
 from holdfast._shared.documents.selection import DAMAGE
 from holdfast.errors import InvalidError
 
-SMALL_CHARS: Final = 4 * patches.FIELDS_MAX
-"""JSON up to this length cannot exceed a document's limits on fields and bytes."""
-PROBLEM_CHARS_MAX: Final = 200
-WITHHELD: Final = "withheld"
-"""How the problem of a device begins if defaults do not fit."""
 _UNKNOWN: Final = "kept, because the namespace does not know this group"
 _OLD_WINNER: Final = "kept from 0.7.0, although an older group has the same priority"
-_FULL: Final = f"{WITHHELD}, because the namespace is full"
 
 
 class Conditions(NamedTuple):
@@ -208,7 +202,7 @@ class Settings:
             self._unset(self._default_paths(document.groups.of_device(document.device, labels)), but)
 
     def _default_paths(self, rules: Iterable[GroupRule]) -> list[Path]:
-        paths = [*filter(self._is_default, self.notes.inherited)]
+        paths = [*filter(self.notes.is_default, self.notes.inherited)]
         for rule in rules:
             paths += rule.defaults
             for change in rule.candidates:
@@ -222,30 +216,25 @@ class Settings:
         """Records that a write has decided these fields, which ends their fallbacks. `but` stay defaults."""
         if self.notes.fallbacks:
             meant = PathSet(paths)
-            self._end_fallbacks(lambda at: meant.overlaps(at) and not (at in but and self._is_default(at)))
+            end_fallbacks(
+                self.notes, lambda at: meant.overlaps(at) and not (at in but and self.notes.is_default(at))
+            )
 
     def reset(self, paths: Collection[Path]) -> None:
         """Lets the defaults at and below these paths apply again."""
         meant = PathSet(paths)
         self.notes.unset = [path for path in self.notes.unset if not meant.overlaps(path)]
-        self._end_fallbacks(lambda path: meant.overlaps(path) and not self._is_default(path))
+        end_fallbacks(self.notes, lambda path: meant.overlaps(path) and not self.notes.is_default(path))
 
     def take_row(self) -> None:
         """Records that a row replaces the own values. Set `row_deleted` first."""
         self._has_row, self.notes.unset = True, []
         keeps_covered = self._conditions.rules.keeps_versions and not self._document.record.row_deleted
-        self._end_fallbacks(lambda path: not (keeps_covered and self._is_default(path)))
+        end_fallbacks(self.notes, lambda path: not (keeps_covered and self.notes.is_default(path)))
 
     def take_notes(self, desired: Json, notes: Inheritance) -> None:
         """Continues from the settings and the notes of another document, as an import has them."""
         self.before, self.notes, self._has_imported_notes = desired, notes, True
-
-    def _is_default(self, path: Path) -> bool:
-        return self.notes.inherited.get(path, FALLBACK) != FALLBACK
-
-    def _end_fallbacks(self, is_meant: Callable[[Path], bool]) -> None:
-        fallbacks = self.notes.fallbacks.items()
-        self.notes.fallbacks = {path: it for path, it in fallbacks if it is None or not is_meant(path)}
 
     def add_mark(self, mark: Mark) -> None:
         """Adds a rollout's mark. A field that an evicted mark had deleted stays without a default."""
@@ -254,10 +243,7 @@ class Settings:
 
     def trusts_report(self, path: Path) -> bool:
         """Returns False if the device may be reporting a default for this field, which is no fallback."""
-        notes = self.notes
-        doubted = [at for at, value in notes.fallbacks.items() if value is None]
-        doubted += filter(self._is_default, notes.inherited)
-        return not any(marks.overlap(path, each) for each in doubted)
+        return trusts_report(self.notes, path)
 
     # ---- composing ----
 
@@ -296,7 +282,9 @@ class Settings:
         offers += (unknown := self._offers_of_unknown())
         if known := notes.fallbacks | restored:
             offers.append(composing.offer_of_fallbacks({at: known[at] for at in known if at not in unsent}))
-        composed, withheld = self._fitted(own, offers, closed)
+        composed, withheld = Fitting(self.before, self._conditions.schema, self.has_room).fitted(
+            own, offers, closed
+        )
         sources = {group for group, _ in composed.sources.values()}
         problems = {group: _UNKNOWN for group, _ in unknown if group in sources}
         return Composition(composed, problems | withheld, known)
@@ -320,54 +308,6 @@ class Settings:
         document = self._document
         was_unknown = self.notes.problems.get(rule.name) == _UNKNOWN
         return was_unknown and rule.is_untried and rule.selects(document.device, document.values("labels"))
-
-    def _fitted(self, own: Json, offers: list[Offer], unset: PathSet) -> tuple[Composed, dict[str, str]]:
-        """Composes the settings with all the new values that fit, and names the groups of the others."""
-        wanted = composing.compose(own, offers, unset)
-        if not self._has_new(wanted) or not (objection := self._objection(wanted)):
-            return wanted, {}
-        composed = self._without_misfits(own, offers, unset, _groups_beyond(wanted, self.before))
-        return composed, dict.fromkeys(_groups_beyond(wanted, composed.desired), objection)
-
-    def _without_misfits(self, own: Json, offers: list[Offer], unset: PathSet, adding: list[str]) -> Composed:
-        """Withholds values of one group, or else of all. It spares the fields that the device has."""
-
-        def without(groups: Collection[str], is_withheld: Callable[[Path, Any], bool]) -> Composed:
-            def rest(defaults: Mapping[Path, Default]) -> dict[Path, Default]:
-                return {path: it for path, it in defaults.items() if not is_withheld(path, it.value)}
-
-            fewer = [(group, rest(defaults) if group in groups else defaults) for group, defaults in offers]
-            return composing.compose(own, fewer, unset)
-
-        single, every = [[group] for group in reversed(adding)], dict(offers)
-        for groups in (*single, adding) if len(adding) > 1 else single:
-            for is_withheld in (self._is_added, self._is_new):
-                if not self._objection(composed := without(groups, is_withheld)):
-                    return composed
-        # Lower groups have taken their place, or the settings do not fit in any case.
-        replaced, least = without(every, self._is_added), without(every, self._is_new)
-        return replaced if self._objection(replaced) in ("", self._objection(least)) else least
-
-    def _is_added(self, path: Path, _: Any) -> bool:
-        return patches.at(self.before, path) is None
-
-    def _is_new(self, path: Path, value: Any) -> bool:
-        return not patches.is_identical(patches.at(self.before, path), value)
-
-    def _has_new(self, composed: Composed) -> bool:
-        return any(self._is_new(path, default.value) for path, (_, default) in composed.sources.items())
-
-    def _objection(self, composed: Composed) -> str:
-        """Returns why settings with new defaults cannot be stored, or "" if they can."""
-        if not self.has_room and self._has_new(composed):
-            return _FULL
-        try:
-            check_limits(composed.desired)
-            if text := self._conditions.schema():
-                schema.check(text, composed.desired)
-        except InvalidError as refusal:
-            return f"{WITHHELD}: {refusal.message}"[:PROBLEM_CHARS_MAX]
-        return ""
 
     def check_schema(self, text: str) -> None:
         """Raises INVALID if the stored settings break a schema. A default that has just gone is no reason."""
@@ -422,13 +362,19 @@ class Settings:
             trials.follow(document, rules, self.before, composition.composed)
         inherited = {path: group for path, (group, _) in sources.items()}
         unset = PathSet(self.notes.unset)
-        gone = [path for path in self.notes.inherited.keys() - inherited.keys() if self._is_default(path)]
+        gone = [
+            path for path in self.notes.inherited.keys() - inherited.keys() if self.notes.is_default(path)
+        ]
         gone = sorted(path for path in gone if patches.at(desired, path) is None)
         self.lost = {path: patches.at(self.before, path) for path in gone if not unset.overlaps(path)}
         former_defaults.remember(document.record, self._replaced_defaults(desired))
         notes = replace(self.notes, inherited=inherited)
         notes.unset = self._unset_after(desired)
-        notes.fallbacks = self._fallbacks_after(composition, [at for at in gone if at not in unsent])
+        notes.fallbacks = fallbacks_after(
+            composition.fallbacks, desired, [at for at in gone if at not in unsent]
+        )
+        if self._takes_fallbacks():
+            add_reported(notes.fallbacks, document, self.notes, self.before, composition.composed)
         notes.winners = {at: it for at, it in notes.winners.items() if any(it == rule.name for rule in rules)}
         notes.problems = {it: _OLD_WINNER for at, it in notes.winners.items() if inherited.get(at) == it}
         notes.problems |= old_marks.still_aborted(self.notes.problems, composition.composed)
@@ -439,7 +385,7 @@ class Settings:
         document.has_recomposed |= has_new_notes or has_new_rules
 
     def _replaced_defaults(self, desired: Json) -> dict[Path, Any]:
-        had = ((at, patches.at(self.before, at)) for at in self.notes.inherited if self._is_default(at))
+        had = ((at, patches.at(self.before, at)) for at in self.notes.inherited if self.notes.is_default(at))
         return {at: it for at, it in had if not patches.is_identical(patches.at(desired, at), it)}
 
     def _unset_after(self, desired: Json) -> list[Path]:
@@ -454,32 +400,10 @@ class Settings:
         is_open = {path: isinstance(patches.at(desired, path), dict | None) for path in unset}
         return [path for path in unset if is_open[path] or passing.overlaps(path)]
 
-    def _fallbacks_after(self, composition: Composition, gone: list[Path]) -> dict[Path, Any]:
-        """Returns `Inheritance.fallbacks` for these settings. `gone` are the defaults that they lack."""
-        desired, known = composition.desired, composition.fallbacks.items()
-        fallbacks = {path: it for path, it in known if it is None or patches.at(desired, path) is not None}
-        fallbacks |= dict.fromkeys(gone)
-        record = self._document.record
-        has_row = self._has_row or record.HasField("row_version")
-        # A row and its groups decide the settings, but no delta tells an MQTT device of a deletion.
-        if not record.reported.json or (has_row and not self._conditions.rules.keeps_versions):
-            return fallbacks
-        reported = self._document.values("reported")
-        for path, (_, default) in composition.composed.sources.items():
-            is_first = path not in fallbacks and patches.at(self.before, path) is None
-            value = patches.at(reported, path) if is_first else None
-            if value is not None and not patches.agrees(default.value, value) and self._is_its_own(path):
-                fallbacks[path] = value
-        return fallbacks
-
-    def _is_its_own(self, path: Path) -> bool:
-        """Returns whether a device's report of a field without a value is not one that it was given."""
-        deleted = PathSet(self._stored_section.deletions())
-        return self.trusts_report(path) and not deleted.overlaps(path)
-
-    @cached_property
-    def _stored_section(self) -> Section:
-        return self._document.section("desired")
+    def _takes_fallbacks(self) -> bool:
+        """A row and its groups decide the settings, but no delta tells an MQTT device of a deletion."""
+        has_row = self._has_row or self._document.record.HasField("row_version")
+        return not has_row or self._conditions.rules.keeps_versions
 
     # ---- sending ----
 
@@ -499,23 +423,6 @@ class Settings:
             return None
         desired = self.compose(self.own).desired
         return desired if patches.difference(self.before, desired) else None
-
-
-def check_limits(desired: Json) -> None:
-    """Raises INVALID if a document cannot have these settings."""
-    if len(text := patches.encoded(desired)) > SMALL_CHARS:
-        patches.within_size(text, "desired", "would have")
-        patches.check_count(len(patches.fields(desired)), "desired", "would have")
-
-
-def _groups_beyond(composed: Composed, desired: Json) -> list[str]:
-    """Returns the groups that give a value which `desired` lacks, with the winner first."""
-    groups = (
-        group
-        for path, (group, default) in composed.sources.items()
-        if not patches.is_identical(patches.at(desired, path), default.value)
-    )
-    return [*dict.fromkeys(groups)]
 
 
 def _digest_of(rules: Iterable[GroupRule]) -> int:
