@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 
     from holdfast.client import Client
 
+    from holdfast_worker.backoff import Backoff
+
 LEASE_MS: Final = 5000
 RENEW_S: Final = 1.0
 """The interval at which a worker renews the leases of all its jobs together."""
@@ -62,7 +64,7 @@ class Holder:
     Attributes:
         phase: The phase that `Status` shows, or an empty string until the lease is taken.
         failures: The number of attempts that have failed.
-        claimed_at: The monotonic time at which the lease was taken.
+        claimed_at: The monotonic time at which the lease was asked for.
         has_lost_lease: Whether the lease ended before it was released.
     """
 
@@ -118,7 +120,7 @@ class Holder:
             log.info("job.leaving job=%s why=%r", self.job.path, why)
         self._leaving.set()
 
-    async def hold(self, after_s: float, starting: asyncio.Semaphore) -> None:
+    async def hold(self, after_s: float, starting: Backoff) -> None:
         """Waits `after_s` seconds, then claims the job and runs it. It holds `starting` while the job starts.
 
         Returns when the job or its lease ends, when `leave` is called, or at once if another worker claims
@@ -141,7 +143,6 @@ class Holder:
             end_start()
 
     async def _hold_claimed(self) -> None:
-        self.claimed_at = time.monotonic()
         self._enter("starting")
         working, publishing = asyncio.create_task(self._work()), asyncio.create_task(self._keep_publishing())
         leaving = asyncio.create_task(self._leaving.wait())
@@ -168,7 +169,7 @@ class Holder:
 
     async def _claim(self) -> bool:
         path, client = self.job.path, self._client
-        sent_ms, binding = clock_ms(client), Binding()
+        sent_ms, binding, self.claimed_at = clock_ms(client), Binding(), time.monotonic()
         value = msgspec.json.encode({"name": self._worker})
         with binding.applied():
             claim = await client.txn(
@@ -183,7 +184,8 @@ class Holder:
         )  # fmt: skip
         status = decoded(claim.results[1].value, Status)
         has_ended = Entry(self.job, self.revision, status).phase != "waiting"  # it ended since the last poll
-        if has_ended or not self._lease.is_held:  # the response may have taken longer than the lease
+        self.has_lost_lease = not self._lease.is_held  # the response may have taken longer than the lease
+        if has_ended or self.has_lost_lease:
             await self._release()
             return False
         self._progress = status.progress if status else Progress()

@@ -55,8 +55,6 @@ YIELD_S, YIELD_S_MAX = 0.3, 1.0
 """The delay before a claim for each job already held, and its cap, so that idle workers go first."""
 FAILED_HERE_S: Final = 2.5
 """The delay before claiming a job that last failed here, so that all other workers go first."""
-STARTING_MAX: Final = 16
-"""The most jobs that start at a time. A file of groups may bring a thousand, whose leases would all lapse."""
 RECONNECT_S: Final = 30.0
 
 log = logging.getLogger(__name__)
@@ -87,7 +85,7 @@ class WorkerProcess:
         self._tasks: set[asyncio.Task[None]] = set()
         self._left_alone: dict[str, str] = {}
         self._look_again = asyncio.Event()
-        self._backoff, self._starting = Backoff(), asyncio.Semaphore(STARTING_MAX)
+        self._backoff = Backoff()
         self._shared: WeakValueDictionary[Hashable, Any] = WeakValueDictionary()
 
     @property
@@ -252,7 +250,7 @@ class WorkerProcess:
 
     async def _hold(self, holder: Holder, after_s: float) -> None:
         try:
-            await holder.hold(after_s, self._starting)
+            await holder.hold(after_s, self._backoff)
         except HoldfastError as error:
             log.warning("job.not_taken job=%s problem=%r", holder.job.path, logged_error(error))
         except Exception:
