@@ -147,9 +147,11 @@ class Change:
         """Returns the document as it would be without this rollout."""
         settings = Settings(document, conditions)
 
-        def without(fallbacks: dict[Path, Any]) -> Rebuilt:
+        def without(fallbacks: dict[Path, Any], *, makes_way: bool = False) -> Rebuilt:
             (stack := layers.Stack(document, settings.own, mark)).remove(fallbacks)
-            composition = settings.compose(stack.own(), held=stack.held(), fallbacks=fallbacks)
+            composition = settings.compose(
+                stack.own(), held=stack.held(), fallbacks=fallbacks, makes_way=makes_way
+            )
             check_limits(composition.desired)
             check_unless_broken(conditions.schema(), settings.before, composition.desired)
             return Rebuilt(settings, composition, stack)
@@ -157,7 +159,9 @@ class Change:
         if mark.HasField("fetched_ms") and (fallbacks := _trusted(document, marks.fallbacks_of(mark))):
             with suppress(InvalidError):  # the device then keeps the rollout's value, and its verdict says so
                 return without(fallbacks)
-        return without({})
+        with suppress(InvalidError):
+            return without({})
+        return without({}, makes_way=True)  # an undo never fails because of a default
 
     def block(self, document: Document, step: int, conditions: Conditions, group: str = "") -> None:
         """Gives a document that has no mark a withdrawn one, so that no earlier step can write it later."""

@@ -1,17 +1,19 @@
 """Decides which defaults are *withheld* from a device, because they would break the schema or a limit.
 
-See docs/internals/groups.md.
+Invariant: fitting the result again changes nothing. See docs/internals/groups.md.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import groupby
 from typing import Any, Final
 
 from holdfast._shared.documents import composing, patches, schema
 from holdfast._shared.documents.composing import Composed, Offer
 from holdfast._shared.documents.groups import Default
+from holdfast._shared.documents.inheritance import FALLBACK
 from holdfast._shared.documents.patches import Json, Path
 from holdfast._shared.documents.path_set import PathSet
 from holdfast.errors import InvalidError
@@ -19,6 +21,8 @@ from holdfast.errors import InvalidError
 SMALL_CHARS: Final = 4 * patches.FIELDS_MAX
 """JSON up to this length cannot exceed a document's limits on fields and bytes."""
 PROBLEM_CHARS_MAX: Final = 200
+FIELDS_TRIED_MAX: Final = 64
+"""Each try checks all settings against the schema."""
 WITHHELD: Final = "withheld"
 """How the problem of a device begins if defaults do not fit."""
 _FULL: Final = f"{WITHHELD}, because the namespace is full"
@@ -39,7 +43,32 @@ class Fitting:
     has_room: bool
 
     def fitted(self, own: Json, offers: list[Offer], unset: PathSet) -> tuple[Composed, dict[str, str]]:
-        """Composes the settings with all the new values that fit, and names the groups of the others."""
+        """Composes the settings with all the new values that fit, and names the groups of the others.
+
+        It repeats that as the next write would, until nothing changes. That ends, because a round only adds
+        values, or replaces them by those of an earlier offer.
+        """
+        fitting = self
+        while True:
+            composed, withheld = fitting._fitted_once(own, offers, unset)
+            if not withheld or not patches.difference(fitting.before, composed.desired):
+                return composed, withheld
+            fitting, offers = replace(self, before=composed.desired), _still_offered(offers, composed.desired)
+
+    def making_way(self, composed: Composed) -> Fitting:
+        """Returns a fitting that also withholds defaults which the device has, if the settings then fit.
+
+        It tries to do without one field, then without one group, and then without all.
+        """
+        paths = [*reversed(composed.sources)]
+        by_group = ([*each] for _, each in groupby(paths, lambda path: composed.sources[path][0]))
+        for dropped in ([], *([path] for path in paths[:FIELDS_TRIED_MAX]), *by_group, paths):
+            fitting = replace(self, before=composing.without(composed.desired, dropped))
+            if not fitting._objection(Composed(fitting.before, {})):
+                return fitting
+        return self
+
+    def _fitted_once(self, own: Json, offers: list[Offer], unset: PathSet) -> tuple[Composed, dict[str, str]]:
         wanted = composing.compose(own, offers, unset)
         if not self._has_new(wanted) or not (objection := self._objection(wanted)):
             return wanted, {}
@@ -92,6 +121,17 @@ def check_limits(desired: Json) -> None:
     if len(text := patches.encoded(desired)) > SMALL_CHARS:
         patches.within_size(text, "desired", "would have")
         patches.check_count(len(patches.fields(desired)), "desired", "would have")
+
+
+def _still_offered(offers: list[Offer], desired: Json) -> list[Offer]:
+    """A fallback is forgotten once its field has no value (`fallbacks_after`)."""
+    return [
+        (
+            group,
+            {at: it for at, it in values.items() if group != FALLBACK or patches.at(desired, at) is not None},
+        )
+        for group, values in offers
+    ]
 
 
 def _groups_beyond(composed: Composed, desired: Json) -> list[str]:

@@ -254,6 +254,7 @@ class Settings:
         held: Iterable[Path] | None = None,
         candidates: Trials | None = None,
         fallbacks: Mapping[Path, Any] | None = None,
+        makes_way: bool = False,
     ) -> Composition:
         """Returns the settings that the device would have with these own values. It changes nothing.
 
@@ -263,6 +264,7 @@ class Settings:
                 those that the marks hold.
             candidates: What the device has of each candidate. Default: `trials.candidates`.
             fallbacks: The values in `own` that an undo is just restoring from a report.
+            makes_way: Whether to withhold even the defaults that the device has, so that `own` fits.
         """
         document, notes = self._document, self.notes
         if not document.groups.is_adopted or (self.are_all_own and not document.record.marks):
@@ -282,9 +284,10 @@ class Settings:
         offers += (unknown := self._offers_of_unknown())
         if known := notes.fallbacks | restored:
             offers.append(composing.offer_of_fallbacks({at: known[at] for at in known if at not in unsent}))
-        composed, withheld = Fitting(self.before, self._conditions.schema, self.has_room).fitted(
-            own, offers, closed
-        )
+        fitting = Fitting(self.before, self._conditions.schema, self.has_room)
+        composed, withheld = fitting.fitted(own, offers, closed)
+        if makes_way:
+            composed, withheld = fitting.making_way(composed).fitted(own, offers, closed)
         sources = {group for group, _ in composed.sources.values()}
         problems = {group: _UNKNOWN for group, _ in unknown if group in sources}
         return Composition(composed, problems | withheld, known)

@@ -344,3 +344,22 @@ def test_the_echo_of_a_default_that_a_full_namespace_could_not_store_leaves_it_i
     lamp.update(labels={"customer": "birch"})
 
     assert lamp.stored() == {}
+
+
+def test_a_second_sync_changes_nothing_although_a_fallback_was_withheld(lamp):
+    lamp.sync(c="factory")
+    lamp.group("all", {"a": 1, "c": 1})
+    lamp.sync()
+    lamp.require(maxProperties=1)
+    lamp.group("all", {"a": 2, "c": 2})
+
+    assert lamp.sync() == lamp.sync() == {"c": 2}
+
+
+def test_a_second_sync_changes_nothing_although_a_lower_group_stood_in(lamp):
+    lamp.require(maxProperties=1)
+    lamp.update(labels={"site": "oslo"})
+    lamp.group("top", {"a": 1, "b": 1}, priority=1)
+    lamp.group("low", {"a": 2}, site="oslo")
+
+    assert lamp.sync() == lamp.sync() == {"a": 1}
