@@ -4,20 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import json
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 
 import pytest
 from holdfast import HoldfastError, InvalidError
+from holdfast._shared.documents import methods
 from holdfast._shared.documents.groups import CHANGES_MAX
 from holdfast._shared.documents.patches import FIELDS_MAX
 from holdfast._shared.job_keys import PARTS, STATES
 from holdfast._shared.rollouts import START_MS
 from holdfast.errors import Reason
-from holdfast.v1 import cache_pb2
+from holdfast.v1 import cache_pb2, devices_pb2
 from holdfast_node.rollouts.records import Records
 
 from tests.property.rollout_runs import World
-from tests.property.rollout_steps import answer, in_world, set_schema
+from tests.property.rollout_steps import answer, ended, in_world, set_schema, spread
 
 AT_ONCE = {"canary_percent": 100}
 OSLO = {"standing": True, "selection": {"labels": {"site": "oslo"}}}
@@ -252,7 +253,81 @@ async def test_an_ordinary_rollout_may_cover_a_resting_group_but_not_one_in_its_
     assert (await refusal(world.start("staged", {"tz": "EET"}, **OSLO))).field == "overlap"
 
 
+NO_MEMBERS = {
+    "properties": {"pin": {"type": "integer"}, "net": {"type": "object", "required": ["ssid"]}, "hz": {}},
+    "patternProperties": {"^dns": {"items": {"pattern": "^[0-9.]+$"}}},
+    "additionalProperties": False,
+    "required": ["hz"],
+    "if": {"required": ["hz"]},
+    "else": {"properties": {"pin": {"maximum": 5}}},
+}
+
+
+@pytest.mark.parametrize(
+    ("given", "field"),
+    [
+        ({"pin": "text"}, "desired/pin"),
+        ({"pin": {"a": 1}}, "desired/pin"),
+        ({"dns": ["1.1", "x"]}, "desired/dns/1"),
+        ({"pni": 1}, "desired/pni"),
+    ],
+)
+@in_world
+async def test_a_group_without_members_refuses_a_value_that_no_device_could_have(world, given, field):
+    await set_schema(world, NO_MEMBERS)
+
+    for start in (world.start("oslo", given, **OSLO), apply(world, group("oslo", given), dry_run=True)):
+        problem = await refusal(start)
+        assert (problem.field, "group oslo" in problem.message) == (field, True)
+    assert await values(world) == {}
+
+
+@in_world
+async def test_a_group_without_members_takes_values_that_depend_on_the_other_settings(world):
+    await set_schema(world, NO_MEMBERS)
+
+    assert (await world.start("oslo", {"pin": 9, "net": {"mtu": 1}, "gone": {"a": None}}, **OSLO)).stands
+
+
 # ---- ending ----
+
+
+@pytest.mark.parametrize("cause", ["schema", "limit"])
+@in_world
+async def test_an_undo_withholds_a_default_that_does_not_fit_the_restored_value(world, cause):
+    big = "x" * 40_000
+    await world.update("lamp", desired={"mode": big}, labels={"site": "oslo"})
+    await spread(world, "it", {"mode": "new"})
+    await apply(world, group("oslo", {"extra": big if cause == "limit" else 1, "psk": "secret"}))
+    assert "extra" in await world.sync("lamp")
+    if cause == "schema":
+        await set_schema(world, {"dependentSchemas": {"extra": {"properties": {"mode": {"const": "new"}}}}})
+
+    assert "refused" not in (await ended(world, "it", "undo")).counts
+
+    assert world.desired()["lamp"] == await world.sync("lamp") == {"mode": big, "psk": "secret"}
+    await world.update("lamp", desired={"mode": "new"})
+    assert "extra" in await world.sync("lamp")
+
+
+@in_world
+async def test_a_rollout_that_stands_has_present_counts_unless_its_group_is_large(world, monkeypatch):
+    await apply(world, group("oslo", {"tz": "CET"}))
+    await oslo(world)
+    await answer(world, LAMPS[:2], tz="CET")
+
+    present = await world.get("oslo-1")
+    assert (present.recounted, present.counts) == (True, {"succeeded": 2, "pending": 1})
+    assert (present.verdicts["good"], present.verdicts["unknown"]) == (2, 1)
+
+    await world.update("lamp-4", desired={"on": True})
+    monkeypatch.setattr("holdfast_node.rollouts.selecting.SURVEY_KEYS", 1)
+    assert (await world.get("oslo-1")).recounted
+    for limit in ("DEVICES_MAX", "SCANS_MAX", "TIMEOUT_S"):
+        with monkeypatch.context() as patch:
+            patch.setattr(f"holdfast_node.rollouts.recount.{limit}", 0)
+            at_its_end = await world.get("oslo-1")
+        assert (at_its_end.state, at_its_end.recounted, at_its_end.counts) == ("standing", False, {})
 
 
 @pytest.mark.parametrize("action", ["abort", "undo"])
@@ -435,6 +510,27 @@ async def test_a_retry_completes_a_file_whose_call_died(world, point):
     assert (len(await rollouts(world)), len(await values(world))) == (40, 40)
 
 
+@pytest.mark.parametrize("has_died", [False, True])
+@in_world
+async def test_a_request_id_is_refused_for_another_request(world, has_died):
+    await apply(world, group("rome", {"a": 1}), group("bern", {"a": 1}))
+    with dying(world.group_store, "write") if has_died else nullcontext():
+        await apply(world, group("oslo", {"a": 1}), request_id="one")
+    await world.groups("Delete", name="rome", request_id="two")
+    before = await values(world)
+
+    for other in (
+        apply(world, group("oslo", {"a": 2}), request_id="one"),
+        apply(world, group("oslo", {"a": 1}), request_id="one", prune=True),
+        world.groups("Delete", name="bern", request_id="one"),
+        world.groups("Delete", name="bern", request_id="two"),
+    ):
+        assert (await refusal(other)).field == "request_id"
+
+    assert (await world.groups("Delete", name="rome", request_id="two")).difference.name == "rome"
+    assert await values(world) == before
+
+
 @in_world
 async def test_a_file_that_is_being_staged_names_its_rollout_again_and_refuses_another(world):
     await oslo(world)
@@ -517,3 +613,24 @@ async def test_deleting_an_unknown_group_rewrites_the_devices_that_kept_its_valu
     assert (deletion.total, (await world.work(deletion.name)).state) == (3, "standing")
     assert world.desired() == {"pump": {"tz": "own"}} | {name: {"on": True} for name in LAMPS}
     assert "never known" in (await refusal(world.change(deletion.name, "undo"))).message
+
+
+@pytest.mark.parametrize("name", ["oslo", "old:oslo"])
+@in_world
+async def test_imported_values_of_a_missing_group_stay_until_it_is_deleted(world, name):
+    """A default of 0.7.0 whose job is gone belongs to the group old:NAME."""
+    defaults = [
+        {"path": "/tz", "group": name, "applies": True},
+        {"path": "/a", "group": "b", "applies": True},
+    ]
+    document = {"desired": {"json": '{"on":true,"tz":"CET","a":1}'}, "defaults": defaults}
+    await methods.write(world.keys, devices_pb2.DevicesImportRequest(device="lamp", document=document))
+    assert await world.sync("lamp") == {"on": True, "tz": "CET", "a": 1}
+    assert (await refusal(world.groups("Delete", name="old:rome"))).field == "name"
+
+    deletion = (await world.groups("Delete", name=name)).difference.rollout
+
+    assert (deletion.name, deletion.total) == (f"{name.replace(':', '-')}-1", 1)
+    assert (await world.work(deletion.name)).state == "standing"
+    assert world.desired()["lamp"] == await world.sync("lamp") == {"on": True, "a": 1}
+    assert await values(world) == {}

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from copy import deepcopy
+from hashlib import blake2s
 from typing import Final
 
 from holdfast._shared import system
@@ -29,6 +30,8 @@ from holdfast_node.rollouts.records import Jobs, Record, decoded, new_record
 from holdfast_node.rollouts.standing import RETRY_AFTER_MS
 
 STEM_CHARS_MAX: Final = 50
+CONTENT: Final = "request_digest"
+"""The setting by which a job tells a retry from another request with the same id."""
 _NUMBERED: Final = re.compile(r"(.+)-([0-9]{1,12})")
 _NOT_STAGES: Final = ("desired", "selection", "devices", "standing", "group", "priority")
 
@@ -60,11 +63,14 @@ class _GroupOrder:
         plans.check_request_id(request.request_id)
         self.dry_run, self._store, self._now_ms, self._home = request.dry_run, store, store.now_ms, home
         self._request_id = request.request_id or system.random_bytes(16).hex()
-        self._earlier_names: dict[str, str] = {}
+        self._content, self._earlier_names = _digest_of(request), dict[str, str]()
 
     def earlier(self, jobs: Jobs) -> list[Record]:
         own = (each for each in jobs.rollouts if each.job.settings.get("request_id") == self._request_id)
         records = [] if self.dry_run else [each for each in decoded(own) if each.plan.standing]
+        if other := next((it for it in records if it.job.settings.get(CONTENT) != self._content), None):
+            why = f"was used for another request, which has started rollout {other.job.name}"
+            raise invalid("request_id", f"{why}: give each request a new one")
         self._earlier_names = {each.plan.group: each.job.name for each in records}
         return records
 
@@ -78,7 +84,9 @@ class _GroupOrder:
         request = RolloutsStartRequest(
             namespace=self._store.namespace, name=name, plan=plan, request_id=self._request_id
         )
-        return new_record(request, self._now_ms, self._home)
+        record = new_record(request, self._now_ms, self._home)
+        record.job.settings[CONTENT] = self._content
+        return record
 
     def _deletion(self, rule: GroupRule, stages: RolloutPlan, names: _Names) -> Record:
         plan = RolloutPlan(group=rule.name, selection=messages.selection_of(rule), canary_percent=100)
@@ -183,6 +191,11 @@ class Deleting(_GroupOrder):
         record = self._deletion(GroupRule(self._name), RolloutPlan(), names)
         record.set_devices(Counter({Outcome.WAITING.value: self._heirs}), Counter())
         return [record]
+
+
+def _digest_of(request: pb.GroupsApplyRequest | pb.GroupsDeleteRequest) -> str:
+    content = request.DESCRIPTOR.name.encode() + request.SerializeToString(deterministic=True)
+    return blake2s(content, digest_size=8).hexdigest()
 
 
 def _check_is_settled(names: Iterable[str], groups: Groups, expected: Groups) -> None:

@@ -6,12 +6,13 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
-from holdfast._shared.documents import patches
+from holdfast._shared.documents import patches, schema
 from holdfast._shared.documents.groups import GroupChange, GroupRule, Groups, State, labels_text
 from holdfast._shared.documents.path_set import PathSet
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, InvalidError, Reason, error
 from holdfast.v1.devices_pb2 import DeviceSelection
+from holdfast.v1.rollouts_pb2 import RolloutPlan
 
 from holdfast_node.rollouts.records import AT_ONCE, Record
 
@@ -124,6 +125,19 @@ def _check_fields(record: Record, rule: GroupRule, change: GroupChange) -> None:
     passed, verb = after_passing(rule, tried), f"would give group {rule.name}"
     patches.check_count(len(passed.defaults), "desired", verb)
     patches.within_size(patches.encoded(passed.present_values), "desired", verb)
+
+
+def check_values(plan: RolloutPlan, schema_text: str) -> None:
+    """Raises INVALID for a default that no device could have, even if the group has no members yet."""
+    values: patches.Json = {}
+    for path, value in patches.fields(patches.loads(plan.desired)).items():
+        if value is not None:
+            patches.put(values, path, value)
+    try:
+        if values:
+            schema.check_part(schema_text, values)
+    except InvalidError as exc:
+        raise error(Reason.INVALID, f"{exc.message} (in group {plan.group})", field=exc.field) from None
 
 
 def check_staged(record: Record, groups: Groups) -> None:

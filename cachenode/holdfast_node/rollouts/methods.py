@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import aclosing
+from functools import partial
 
 from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.documents import gate
@@ -20,6 +21,7 @@ from holdfast.v1.device_record_pb2 import DeviceSearch
 from holdfast_node.rollouts import homes, plans
 from holdfast_node.rollouts.one_rollout import OneRollout
 from holdfast_node.rollouts.records import Record, Records
+from holdfast_node.rollouts.recount import recount
 from holdfast_node.rollouts.selecting import Selector, fleet_of
 from holdfast_node.rollouts.standing import Standing
 from holdfast_node.rollouts.starting import Host, Starter, planned
@@ -72,7 +74,9 @@ class Methods:
         return pb.RolloutsStartResponse(rollout=planned(record) if request.dry_run else record.message())
 
     async def get(self, request: pb.RolloutsGetRequest) -> pb.RolloutsGetResponse:
-        return pb.RolloutsGetResponse(rollout=await self._shown(await self._records.get(request.name)))
+        rollout = await self._shown(await self._records.get(request.name))
+        await recount(rollout, partial(self._selector, pb.RolloutsSurveyRequest(name=request.name)))
+        return pb.RolloutsGetResponse(rollout=rollout)
 
     async def list(self, request: pb.RolloutsListRequest) -> pb.RolloutsListResponse:
         return pb.RolloutsListResponse(rollouts=await self._records.listed(request.limit))

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import NamedTuple, Protocol
 
+from holdfast._shared.documents import schema
 from holdfast._shared.documents.groups import Groups
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.store import Store
@@ -24,7 +25,7 @@ from msgspec.structs import replace
 
 from holdfast_node.rollouts.change import Change
 from holdfast_node.rollouts.forecast import Forecast, run_forecasts
-from holdfast_node.rollouts.group_edit import Edit, check_staged
+from holdfast_node.rollouts.group_edit import Edit, check_staged, check_values
 from holdfast_node.rollouts.pacing import paced
 from holdfast_node.rollouts.records import AT_ONCE, Jobs, Record, Records, decoded
 from holdfast_node.rollouts.standing import Standing
@@ -190,6 +191,11 @@ class Starter:
             forecasts.append(Forecast(record, await self._around(inputs, record), rivals, proposal.ties))
             self._examined[_key_of(record)] = _Examined(forecasts[-1], ids)
         await run_forecasts(self._store, forecasts)
+        if proposal.ties and forecasts and (text := await inputs.supply(inputs.schema)):
+            async for forecast in paced(forecasts):
+                check_values(forecast.plan, text)
+                if schema.is_slow(text):
+                    await self._store.take_turn()
         await self._take_counts(proposal)
 
     def _inputs(self, groups: Groups) -> Inputs:

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from holdfast._shared.documents import patches
 from holdfast._shared.rollouts import BAD, UNKNOWN
-from holdfast.errors import ConditionFailedError
 
 from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.data.client import open_client
@@ -17,10 +16,9 @@ from holdfast_cli.output import Columns, count_text, print_rows
 from holdfast_cli.rollouts import showing, typos, waiting
 
 if TYPE_CHECKING:
-    from holdfast.rollouts import Rollout, RolloutDevice, Rollouts
+    from holdfast.rollouts import Rollout, RolloutDevice
 
 KEPT_ROWS_MAX: Final = 20
-RECOUNTED_MAX: Final = 5000
 _NOT_RESTORED: Final = (BAD, UNKNOWN, "overridden")
 _COLUMNS: Columns[Rollout] = {
     "NAME": "name",
@@ -67,31 +65,11 @@ async def show(options: Options, namespace: str, name: str, outcomes: Sequence[s
     async with open_client(options, namespace) as client:
         rollout = await (waiting.until_settled(client, name) if waits else client.rollouts.get(name))
         devices = [each async for each in client.rollouts.devices(name, outcomes)] if outcomes else []
-        recounted = None if outcomes else await _recounted(client.rollouts, rollout)
     if outcomes:
         showing.print_devices(options, devices, f"no device is {' or '.join(outcomes)}")
     else:
-        showing.print_rollout(options, recounted or rollout, is_recounted=recounted is not None)
+        showing.print_rollout(options, rollout)
     _check_success(rollout, waits=waits)
-
-
-async def _recounted(rollouts: Rollouts, rollout: Rollout) -> Rollout | None:
-    """Returns a change that stands with the present verdicts of its group, unless the group is large.
-
-    No worker counts it any more, and it may have ended before most members have synced.
-    """
-    if rollout.state != "standing" or not rollout.plan["group"] or rollout.total > RECOUNTED_MAX:
-        return None
-    counts, verdicts = dict.fromkeys(rollout.counts, 0), dict.fromkeys(rollout.verdicts, 0)
-    try:
-        async for device in rollouts.devices(rollout.name):
-            counts[device.outcome] += 1
-            verdicts[device.verdict] += 1
-            if sum(counts.values()) > RECOUNTED_MAX:
-                return None
-    except ConditionFailedError:  # it began in an earlier namespace of this name
-        return None
-    return dataclasses.replace(rollout, counts=counts, verdicts=verdicts)
 
 
 async def change(options: Options, namespace: str, name: str, action: str) -> None:

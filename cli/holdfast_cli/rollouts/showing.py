@@ -27,9 +27,7 @@ _DEVICE_COLUMNS: Columns[RolloutDevice] = {
 }
 
 
-def print_rollout(
-    options: Options, rollout: Rollout, more: dict[str, Any] | None = None, *, is_recounted: bool = False
-) -> None:
+def print_rollout(options: Options, rollout: Rollout, more: dict[str, Any] | None = None) -> None:
     """Prints a rollout as labelled lines, or as JSON with the additional fields in `more`."""
     if options.is_json:
         print_json(dataclasses.asdict(rollout) | (more or {}))
@@ -45,7 +43,7 @@ def print_rollout(
         "reason": rollout.reason,
         "problem": rollout.problem,
         "waits for": not rollout.problem and rollout.waits_for,
-        "devices": _devices_text(rollout, is_recounted=is_recounted),
+        "devices": _devices_text(rollout),
         "stage": rollout.state in {"planned", "running", "paused"}
         and not rollout.stands
         and _stage_text(rollout),
@@ -73,10 +71,10 @@ def counts_text(rollout: Rollout) -> str:
     return ", ".join(f"{count} {verdict}" for verdict, count in rollout.verdicts.items() if count)
 
 
-def _devices_text(rollout: Rollout, *, is_recounted: bool) -> str:
+def _devices_text(rollout: Rollout) -> str:
     if not (total := sum(rollout.counts.values())):
         return "0"
-    is_final = rollout.state in ENDS and not is_recounted
+    is_final = rollout.state in ENDS and not rollout.recounted
     return f"{total}{' at its end' if is_final else ''}: {counts_text(rollout)}"
 
 

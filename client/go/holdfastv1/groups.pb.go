@@ -456,6 +456,7 @@ type GroupsApplyRequest struct {
 	// Check and compare, but store nothing.
 	DryRun bool `protobuf:"varint,5,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// An idempotency key: random, and at most 64 bytes. A retry with the same id returns the rollouts of the first attempt.
+	// Another request with that id returns INVALID.
 	RequestId     string `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -305,11 +305,15 @@ type Rollout struct {
 	CreatedMs uint64 `protobuf:"varint,11,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
 	// Human-readable: what must happen before the rollout continues. Empty if it has ended or is only planned.
 	WaitsFor string `protobuf:"bytes,12,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
-	// How many devices were good, bad, unknown, waiting (not written yet) and overridden at the worker's last count.
+	// How many devices were good, bad, unknown, waiting (not written yet) and overridden at the worker's last count, unless
+	// `recounted` is set.
 	Verdicts map[string]uint64 `protobuf:"bytes,13,rep,name=verdicts,proto3" json:"verdicts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// With `plan.standing`: the change counts for all members, and an abort leaves it so. Every sync and fetch obeys it. The
 	// state becomes standing once the worker has also rewritten the `waiting` documents, which other readers see.
-	Stands        bool `protobuf:"varint,14,opt,name=stands,proto3" json:"stands,omitempty"`
+	Stands bool `protobuf:"varint,14,opt,name=stands,proto3" json:"stands,omitempty"`
+	// `counts` and `verdicts` are those of the present members. Only Get does that, in the state standing, if there are at
+	// most 5,000 and they are counted within 2 s. Otherwise they are those at the rollout's end: call Survey.
+	Recounted     bool `protobuf:"varint,15,opt,name=recounted,proto3" json:"recounted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -438,6 +442,13 @@ func (x *Rollout) GetVerdicts() map[string]uint64 {
 func (x *Rollout) GetStands() bool {
 	if x != nil {
 		return x.Stands
+	}
+	return false
+}
+
+func (x *Rollout) GetRecounted() bool {
+	if x != nil {
+		return x.Recounted
 	}
 	return false
 }
@@ -1383,7 +1394,7 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\b_soak_msB\x0e\n" +
 	"\f_deadline_msB\x17\n" +
 	"\x15_max_failures_percentB\v\n" +
-	"\t_priority\"\xb9\x04\n" +
+	"\t_priority\"\xd7\x04\n" +
 	"\aRollout\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12,\n" +
@@ -1400,7 +1411,8 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"created_ms\x18\v \x01(\x04R\tcreatedMs\x12\x1b\n" +
 	"\twaits_for\x18\f \x01(\tR\bwaitsFor\x12>\n" +
 	"\bverdicts\x18\r \x03(\v2\".holdfast.v1.Rollout.VerdictsEntryR\bverdicts\x12\x16\n" +
-	"\x06stands\x18\x0e \x01(\bR\x06stands\x1a9\n" +
+	"\x06stands\x18\x0e \x01(\bR\x06stands\x12\x1c\n" +
+	"\trecounted\x18\x0f \x01(\bR\trecounted\x1a9\n" +
 	"\vCountsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\x1a;\n" +

@@ -33,6 +33,8 @@ class Rollout:
         verdicts: How many devices are good, bad, unknown, waiting and overridden.
         stands: Whether it changes a group, and already counts for every sync of every member. Other reads
             follow as a worker rewrites the members. In a dry run: whether it would count at once.
+        recounted: Whether `counts` and `verdicts` are those of the present members. `Rollouts.get` counts up
+            to 5,000 in the state "standing". Otherwise they stay as they were at the rollout's end.
     """
 
     namespace: str
@@ -50,6 +52,7 @@ class Rollout:
     waits_for: str | None = None
     verdicts: dict[str, int] = field(default_factory=dict)
     stands: bool = False
+    recounted: bool = False
 
     @property
     def is_settled(self) -> bool:
@@ -103,4 +106,5 @@ def rollout_of(message: pb.Rollout) -> Rollout:
         message.waits_for or None,
         verdicts_of(counts, message.state) | dict(message.verdicts),
         message.stands,
+        message.recounted,
     )

@@ -236,7 +236,9 @@ class GroupsApplyRequest(_message.Message):
     dry_run: _builtins.bool
     """Check and compare, but store nothing."""
     request_id: _builtins.str
-    """An idempotency key: random, and at most 64 bytes. A retry with the same id returns the rollouts of the first attempt."""
+    """An idempotency key: random, and at most 64 bytes. A retry with the same id returns the rollouts of the first attempt.
+    Another request with that id returns INVALID.
+    """
     @_builtins.property
     def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceGroup]:
         """The groups as they should be. A group loses the values that are not given here. New ones are created in this order."""

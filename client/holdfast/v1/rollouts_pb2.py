@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from holdfast.v1 import devices_pb2 as holdfast_dot_v1_dot_devices__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aholdfast/v1/rollouts.proto\x12\x0bholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xbc\x03\n\x0bRolloutPlan\x12\x0f\n\x07\x64\x65sired\x18\x01 \x01(\t\x12/\n\tselection\x18\x02 \x01(\x0b\x32\x1c.holdfast.v1.DeviceSelection\x12\x0f\n\x07\x64\x65vices\x18\x03 \x03(\t\x12\x18\n\x0e\x63\x61nary_percent\x18\x04 \x01(\x01H\x00\x12\x18\n\x0e\x63\x61nary_devices\x18\x05 \x01(\x04H\x00\x12\x13\n\x06growth\x18\x06 \x01(\x01H\x01\x88\x01\x01\x12\x11\n\x04rate\x18\x07 \x01(\x01H\x02\x88\x01\x01\x12\x14\n\x07soak_ms\x18\x08 \x01(\x04H\x03\x88\x01\x01\x12\x18\n\x0b\x64\x65\x61\x64line_ms\x18\t \x01(\x04H\x04\x88\x01\x01\x12!\n\x14max_failures_percent\x18\n \x01(\x01H\x05\x88\x01\x01\x12\x13\n\x0bheard_again\x18\x0b \x01(\x08\x12\x10\n\x08standing\x18\x0c \x01(\x08\x12\r\n\x05group\x18\r \x01(\t\x12\x15\n\x08priority\x18\x0e \x01(\x11H\x06\x88\x01\x01\x42\x08\n\x06\x63\x61naryB\t\n\x07_growthB\x07\n\x05_rateB\n\n\x08_soak_msB\x0e\n\x0c_deadline_msB\x17\n\x15_max_failures_percentB\x0b\n\t_priority\"\xae\x03\n\x07Rollout\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12&\n\x04plan\x18\x03 \x01(\x0b\x32\x18.holdfast.v1.RolloutPlan\x12\r\n\x05state\x18\x04 \x01(\t\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x0f\n\x07problem\x18\x06 \x01(\t\x12\r\n\x05total\x18\x07 \x01(\x04\x12\r\n\x05stage\x18\x08 \x01(\r\x12\r\n\x05limit\x18\t \x01(\x04\x12\x30\n\x06\x63ounts\x18\n \x03(\x0b\x32 .holdfast.v1.Rollout.CountsEntry\x12\x12\n\ncreated_ms\x18\x0b \x01(\x04\x12\x11\n\twaits_for\x18\x0c \x01(\t\x12\x34\n\x08verdicts\x18\r \x03(\x0b\x32\".holdfast.v1.Rollout.VerdictsEntry\x12\x0e\n\x06stands\x18\x0e \x01(\x08\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a/\n\rVerdictsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"Q\n\rRolloutDevice\x12\x0e\n\x06\x64\x65vice\x18\x01 \x01(\t\x12\x0f\n\x07outcome\x18\x02 \x01(\t\x12\x0e\n\x06\x64\x65tail\x18\x03 \x01(\t\x12\x0f\n\x07verdict\x18\x04 \x01(\t\"\x99\x01\n\x14RolloutsStartRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12&\n\x04plan\x18\x03 \x01(\x0b\x32\x18.holdfast.v1.RolloutPlan\x12\x0f\n\x07\x64ry_run\x18\x04 \x01(\x08\x12\x12\n\nrequest_id\x18\x05 \x01(\t\x12\x13\n\x0b\x61ll_devices\x18\x06 \x01(\x08\">\n\x15RolloutsStartResponse\x12%\n\x07rollout\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Rollout\"5\n\x12RolloutsGetRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"<\n\x13RolloutsGetResponse\x12%\n\x07rollout\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Rollout\"O\n\x13RolloutsListRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x16\n\x0e\x61ll_namespaces\x18\x02 \x01(\x08\x12\r\n\x05limit\x18\x03 \x01(\r\">\n\x14RolloutsListResponse\x12&\n\x08rollouts\x18\x01 \x03(\x0b\x32\x14.holdfast.v1.Rollout\"\x8b\x02\n\x15RolloutsChangeRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x39\n\x06\x61\x63tion\x18\x03 \x01(\x0e\x32).holdfast.v1.RolloutsChangeRequest.Action\x12\x1a\n\rif_created_ms\x18\x04 \x01(\x04H\x00\x88\x01\x01\"h\n\x06\x41\x63tion\x12\x16\n\x12\x41\x43TION_UNSPECIFIED\x10\x00\x12\x10\n\x0c\x41\x43TION_PAUSE\x10\x01\x12\x11\n\rACTION_RESUME\x10\x02\x12\x10\n\x0c\x41\x43TION_ABORT\x10\x03\x12\x0f\n\x0b\x41\x43TION_UNDO\x10\x04\x42\x10\n\x0e_if_created_ms\"?\n\x16RolloutsChangeResponse\x12%\n\x07rollout\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Rollout\"\xc0\x01\n\x15RolloutsSurveyRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08outcomes\x18\x03 \x03(\t\x12\r\n\x05limit\x18\x04 \x01(\r\x12\x0c\n\x04page\x18\x05 \x01(\x0c\x12\x15\n\x08rank_max\x18\x06 \x01(\rH\x00\x88\x01\x01\x12\r\n\x05until\x18\x07 \x01(\x0c\x12\x13\n\x0bonly_marked\x18\x08 \x01(\x08\x12\x0f\n\x07\x64\x65vices\x18\t \x03(\tB\x0b\n\t_rank_max\"\xa9\x03\n\x16RolloutsSurveyResponse\x12+\n\x07\x64\x65vices\x18\x01 \x03(\x0b\x32\x1a.holdfast.v1.RolloutDevice\x12?\n\x06\x63ounts\x18\x02 \x03(\x0b\x32/.holdfast.v1.RolloutsSurveyResponse.CountsEntry\x12\x0c\n\x04next\x18\x03 \x01(\x0c\x12\x0e\n\x06now_ms\x18\x04 \x01(\x04\x12\x0c\n\x04step\x18\x05 \x01(\x04\x12\x10\n\x08kept_bad\x18\x06 \x01(\x04\x12\x43\n\x08unmarked\x18\x07 \x03(\x0b\x32\x31.holdfast.v1.RolloutsSurveyResponse.UnmarkedEntry\x12\x0e\n\x06\x64ue_ms\x18\x08 \x01(\x04\x12\x0e\n\x06places\x18\t \x01(\x04\x12\x13\n\x06stands\x18\n \x01(\x08H\x00\x88\x01\x01\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a/\n\rUnmarkedEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x42\t\n\x07_stands\"P\n\x13RolloutsStepRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\n\n\x02id\x18\x03 \x01(\t\x12\x0c\n\x04step\x18\x04 \x01(\x04\"\xa2\x01\n\x14RolloutsStepResponse\x12\r\n\x05given\x18\x01 \x01(\r\x12=\n\x06\x63ounts\x18\x02 \x03(\x0b\x32-.holdfast.v1.RolloutsStepResponse.CountsEntry\x12\r\n\x05\x66reed\x18\x03 \x01(\r\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x32\xe4\x03\n\x08Rollouts\x12N\n\x05Start\x12!.holdfast.v1.RolloutsStartRequest\x1a\".holdfast.v1.RolloutsStartResponse\x12H\n\x03Get\x12\x1f.holdfast.v1.RolloutsGetRequest\x1a .holdfast.v1.RolloutsGetResponse\x12K\n\x04List\x12 .holdfast.v1.RolloutsListRequest\x1a!.holdfast.v1.RolloutsListResponse\x12Q\n\x06\x43hange\x12\".holdfast.v1.RolloutsChangeRequest\x1a#.holdfast.v1.RolloutsChangeResponse\x12Q\n\x06Survey\x12\".holdfast.v1.RolloutsSurveyRequest\x1a#.holdfast.v1.RolloutsSurveyResponse\x12K\n\x04Step\x12 .holdfast.v1.RolloutsStepRequest\x1a!.holdfast.v1.RolloutsStepResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aholdfast/v1/rollouts.proto\x12\x0bholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xbc\x03\n\x0bRolloutPlan\x12\x0f\n\x07\x64\x65sired\x18\x01 \x01(\t\x12/\n\tselection\x18\x02 \x01(\x0b\x32\x1c.holdfast.v1.DeviceSelection\x12\x0f\n\x07\x64\x65vices\x18\x03 \x03(\t\x12\x18\n\x0e\x63\x61nary_percent\x18\x04 \x01(\x01H\x00\x12\x18\n\x0e\x63\x61nary_devices\x18\x05 \x01(\x04H\x00\x12\x13\n\x06growth\x18\x06 \x01(\x01H\x01\x88\x01\x01\x12\x11\n\x04rate\x18\x07 \x01(\x01H\x02\x88\x01\x01\x12\x14\n\x07soak_ms\x18\x08 \x01(\x04H\x03\x88\x01\x01\x12\x18\n\x0b\x64\x65\x61\x64line_ms\x18\t \x01(\x04H\x04\x88\x01\x01\x12!\n\x14max_failures_percent\x18\n \x01(\x01H\x05\x88\x01\x01\x12\x13\n\x0bheard_again\x18\x0b \x01(\x08\x12\x10\n\x08standing\x18\x0c \x01(\x08\x12\r\n\x05group\x18\r \x01(\t\x12\x15\n\x08priority\x18\x0e \x01(\x11H\x06\x88\x01\x01\x42\x08\n\x06\x63\x61naryB\t\n\x07_growthB\x07\n\x05_rateB\n\n\x08_soak_msB\x0e\n\x0c_deadline_msB\x17\n\x15_max_failures_percentB\x0b\n\t_priority\"\xc1\x03\n\x07Rollout\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12&\n\x04plan\x18\x03 \x01(\x0b\x32\x18.holdfast.v1.RolloutPlan\x12\r\n\x05state\x18\x04 \x01(\t\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x0f\n\x07problem\x18\x06 \x01(\t\x12\r\n\x05total\x18\x07 \x01(\x04\x12\r\n\x05stage\x18\x08 \x01(\r\x12\r\n\x05limit\x18\t \x01(\x04\x12\x30\n\x06\x63ounts\x18\n \x03(\x0b\x32 .holdfast.v1.Rollout.CountsEntry\x12\x12\n\ncreated_ms\x18\x0b \x01(\x04\x12\x11\n\twaits_for\x18\x0c \x01(\t\x12\x34\n\x08verdicts\x18\r \x03(\x0b\x32\".holdfast.v1.Rollout.VerdictsEntry\x12\x0e\n\x06stands\x18\x0e \x01(\x08\x12\x11\n\trecounted\x18\x0f \x01(\x08\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a/\n\rVerdictsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"Q\n\rRolloutDevice\x12\x0e\n\x06\x64\x65vice\x18\x01 \x01(\t\x12\x0f\n\x07outcome\x18\x02 \x01(\t\x12\x0e\n\x06\x64\x65tail\x18\x03 \x01(\t\x12\x0f\n\x07verdict\x18\x04 \x01(\t\"\x99\x01\n\x14RolloutsStartRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12&\n\x04plan\x18\x03 \x01(\x0b\x32\x18.holdfast.v1.RolloutPlan\x12\x0f\n\x07\x64ry_run\x18\x04 \x01(\x08\x12\x12\n\nrequest_id\x18\x05 \x01(\t\x12\x13\n\x0b\x61ll_devices\x18\x06 \x01(\x08\">\n\x15RolloutsStartResponse\x12%\n\x07rollout\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Rollout\"5\n\x12RolloutsGetRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"<\n\x13RolloutsGetResponse\x12%\n\x07rollout\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Rollout\"O\n\x13RolloutsListRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x16\n\x0e\x61ll_namespaces\x18\x02 \x01(\x08\x12\r\n\x05limit\x18\x03 \x01(\r\">\n\x14RolloutsListResponse\x12&\n\x08rollouts\x18\x01 \x03(\x0b\x32\x14.holdfast.v1.Rollout\"\x8b\x02\n\x15RolloutsChangeRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x39\n\x06\x61\x63tion\x18\x03 \x01(\x0e\x32).holdfast.v1.RolloutsChangeRequest.Action\x12\x1a\n\rif_created_ms\x18\x04 \x01(\x04H\x00\x88\x01\x01\"h\n\x06\x41\x63tion\x12\x16\n\x12\x41\x43TION_UNSPECIFIED\x10\x00\x12\x10\n\x0c\x41\x43TION_PAUSE\x10\x01\x12\x11\n\rACTION_RESUME\x10\x02\x12\x10\n\x0c\x41\x43TION_ABORT\x10\x03\x12\x0f\n\x0b\x41\x43TION_UNDO\x10\x04\x42\x10\n\x0e_if_created_ms\"?\n\x16RolloutsChangeResponse\x12%\n\x07rollout\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Rollout\"\xc0\x01\n\x15RolloutsSurveyRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08outcomes\x18\x03 \x03(\t\x12\r\n\x05limit\x18\x04 \x01(\r\x12\x0c\n\x04page\x18\x05 \x01(\x0c\x12\x15\n\x08rank_max\x18\x06 \x01(\rH\x00\x88\x01\x01\x12\r\n\x05until\x18\x07 \x01(\x0c\x12\x13\n\x0bonly_marked\x18\x08 \x01(\x08\x12\x0f\n\x07\x64\x65vices\x18\t \x03(\tB\x0b\n\t_rank_max\"\xa9\x03\n\x16RolloutsSurveyResponse\x12+\n\x07\x64\x65vices\x18\x01 \x03(\x0b\x32\x1a.holdfast.v1.RolloutDevice\x12?\n\x06\x63ounts\x18\x02 \x03(\x0b\x32/.holdfast.v1.RolloutsSurveyResponse.CountsEntry\x12\x0c\n\x04next\x18\x03 \x01(\x0c\x12\x0e\n\x06now_ms\x18\x04 \x01(\x04\x12\x0c\n\x04step\x18\x05 \x01(\x04\x12\x10\n\x08kept_bad\x18\x06 \x01(\x04\x12\x43\n\x08unmarked\x18\x07 \x03(\x0b\x32\x31.holdfast.v1.RolloutsSurveyResponse.UnmarkedEntry\x12\x0e\n\x06\x64ue_ms\x18\x08 \x01(\x04\x12\x0e\n\x06places\x18\t \x01(\x04\x12\x13\n\x06stands\x18\n \x01(\x08H\x00\x88\x01\x01\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a/\n\rUnmarkedEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x42\t\n\x07_stands\"P\n\x13RolloutsStepRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\n\n\x02id\x18\x03 \x01(\t\x12\x0c\n\x04step\x18\x04 \x01(\x04\"\xa2\x01\n\x14RolloutsStepResponse\x12\r\n\x05given\x18\x01 \x01(\r\x12=\n\x06\x63ounts\x18\x02 \x03(\x0b\x32-.holdfast.v1.RolloutsStepResponse.CountsEntry\x12\r\n\x05\x66reed\x18\x03 \x01(\r\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x32\xe4\x03\n\x08Rollouts\x12N\n\x05Start\x12!.holdfast.v1.RolloutsStartRequest\x1a\".holdfast.v1.RolloutsStartResponse\x12H\n\x03Get\x12\x1f.holdfast.v1.RolloutsGetRequest\x1a .holdfast.v1.RolloutsGetResponse\x12K\n\x04List\x12 .holdfast.v1.RolloutsListRequest\x1a!.holdfast.v1.RolloutsListResponse\x12Q\n\x06\x43hange\x12\".holdfast.v1.RolloutsChangeRequest\x1a#.holdfast.v1.RolloutsChangeResponse\x12Q\n\x06Survey\x12\".holdfast.v1.RolloutsSurveyRequest\x1a#.holdfast.v1.RolloutsSurveyResponse\x12K\n\x04Step\x12 .holdfast.v1.RolloutsStepRequest\x1a!.holdfast.v1.RolloutsStepResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -46,45 +46,45 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ROLLOUTPLAN']._serialized_start=71
   _globals['_ROLLOUTPLAN']._serialized_end=515
   _globals['_ROLLOUT']._serialized_start=518
-  _globals['_ROLLOUT']._serialized_end=948
-  _globals['_ROLLOUT_COUNTSENTRY']._serialized_start=854
-  _globals['_ROLLOUT_COUNTSENTRY']._serialized_end=899
-  _globals['_ROLLOUT_VERDICTSENTRY']._serialized_start=901
-  _globals['_ROLLOUT_VERDICTSENTRY']._serialized_end=948
-  _globals['_ROLLOUTDEVICE']._serialized_start=950
-  _globals['_ROLLOUTDEVICE']._serialized_end=1031
-  _globals['_ROLLOUTSSTARTREQUEST']._serialized_start=1034
-  _globals['_ROLLOUTSSTARTREQUEST']._serialized_end=1187
-  _globals['_ROLLOUTSSTARTRESPONSE']._serialized_start=1189
-  _globals['_ROLLOUTSSTARTRESPONSE']._serialized_end=1251
-  _globals['_ROLLOUTSGETREQUEST']._serialized_start=1253
-  _globals['_ROLLOUTSGETREQUEST']._serialized_end=1306
-  _globals['_ROLLOUTSGETRESPONSE']._serialized_start=1308
-  _globals['_ROLLOUTSGETRESPONSE']._serialized_end=1368
-  _globals['_ROLLOUTSLISTREQUEST']._serialized_start=1370
-  _globals['_ROLLOUTSLISTREQUEST']._serialized_end=1449
-  _globals['_ROLLOUTSLISTRESPONSE']._serialized_start=1451
-  _globals['_ROLLOUTSLISTRESPONSE']._serialized_end=1513
-  _globals['_ROLLOUTSCHANGEREQUEST']._serialized_start=1516
-  _globals['_ROLLOUTSCHANGEREQUEST']._serialized_end=1783
-  _globals['_ROLLOUTSCHANGEREQUEST_ACTION']._serialized_start=1661
-  _globals['_ROLLOUTSCHANGEREQUEST_ACTION']._serialized_end=1765
-  _globals['_ROLLOUTSCHANGERESPONSE']._serialized_start=1785
-  _globals['_ROLLOUTSCHANGERESPONSE']._serialized_end=1848
-  _globals['_ROLLOUTSSURVEYREQUEST']._serialized_start=1851
-  _globals['_ROLLOUTSSURVEYREQUEST']._serialized_end=2043
-  _globals['_ROLLOUTSSURVEYRESPONSE']._serialized_start=2046
-  _globals['_ROLLOUTSSURVEYRESPONSE']._serialized_end=2471
-  _globals['_ROLLOUTSSURVEYRESPONSE_COUNTSENTRY']._serialized_start=854
-  _globals['_ROLLOUTSSURVEYRESPONSE_COUNTSENTRY']._serialized_end=899
-  _globals['_ROLLOUTSSURVEYRESPONSE_UNMARKEDENTRY']._serialized_start=2413
-  _globals['_ROLLOUTSSURVEYRESPONSE_UNMARKEDENTRY']._serialized_end=2460
-  _globals['_ROLLOUTSSTEPREQUEST']._serialized_start=2473
-  _globals['_ROLLOUTSSTEPREQUEST']._serialized_end=2553
-  _globals['_ROLLOUTSSTEPRESPONSE']._serialized_start=2556
-  _globals['_ROLLOUTSSTEPRESPONSE']._serialized_end=2718
-  _globals['_ROLLOUTSSTEPRESPONSE_COUNTSENTRY']._serialized_start=854
-  _globals['_ROLLOUTSSTEPRESPONSE_COUNTSENTRY']._serialized_end=899
-  _globals['_ROLLOUTS']._serialized_start=2721
-  _globals['_ROLLOUTS']._serialized_end=3205
+  _globals['_ROLLOUT']._serialized_end=967
+  _globals['_ROLLOUT_COUNTSENTRY']._serialized_start=873
+  _globals['_ROLLOUT_COUNTSENTRY']._serialized_end=918
+  _globals['_ROLLOUT_VERDICTSENTRY']._serialized_start=920
+  _globals['_ROLLOUT_VERDICTSENTRY']._serialized_end=967
+  _globals['_ROLLOUTDEVICE']._serialized_start=969
+  _globals['_ROLLOUTDEVICE']._serialized_end=1050
+  _globals['_ROLLOUTSSTARTREQUEST']._serialized_start=1053
+  _globals['_ROLLOUTSSTARTREQUEST']._serialized_end=1206
+  _globals['_ROLLOUTSSTARTRESPONSE']._serialized_start=1208
+  _globals['_ROLLOUTSSTARTRESPONSE']._serialized_end=1270
+  _globals['_ROLLOUTSGETREQUEST']._serialized_start=1272
+  _globals['_ROLLOUTSGETREQUEST']._serialized_end=1325
+  _globals['_ROLLOUTSGETRESPONSE']._serialized_start=1327
+  _globals['_ROLLOUTSGETRESPONSE']._serialized_end=1387
+  _globals['_ROLLOUTSLISTREQUEST']._serialized_start=1389
+  _globals['_ROLLOUTSLISTREQUEST']._serialized_end=1468
+  _globals['_ROLLOUTSLISTRESPONSE']._serialized_start=1470
+  _globals['_ROLLOUTSLISTRESPONSE']._serialized_end=1532
+  _globals['_ROLLOUTSCHANGEREQUEST']._serialized_start=1535
+  _globals['_ROLLOUTSCHANGEREQUEST']._serialized_end=1802
+  _globals['_ROLLOUTSCHANGEREQUEST_ACTION']._serialized_start=1680
+  _globals['_ROLLOUTSCHANGEREQUEST_ACTION']._serialized_end=1784
+  _globals['_ROLLOUTSCHANGERESPONSE']._serialized_start=1804
+  _globals['_ROLLOUTSCHANGERESPONSE']._serialized_end=1867
+  _globals['_ROLLOUTSSURVEYREQUEST']._serialized_start=1870
+  _globals['_ROLLOUTSSURVEYREQUEST']._serialized_end=2062
+  _globals['_ROLLOUTSSURVEYRESPONSE']._serialized_start=2065
+  _globals['_ROLLOUTSSURVEYRESPONSE']._serialized_end=2490
+  _globals['_ROLLOUTSSURVEYRESPONSE_COUNTSENTRY']._serialized_start=873
+  _globals['_ROLLOUTSSURVEYRESPONSE_COUNTSENTRY']._serialized_end=918
+  _globals['_ROLLOUTSSURVEYRESPONSE_UNMARKEDENTRY']._serialized_start=2432
+  _globals['_ROLLOUTSSURVEYRESPONSE_UNMARKEDENTRY']._serialized_end=2479
+  _globals['_ROLLOUTSSTEPREQUEST']._serialized_start=2492
+  _globals['_ROLLOUTSSTEPREQUEST']._serialized_end=2572
+  _globals['_ROLLOUTSSTEPRESPONSE']._serialized_start=2575
+  _globals['_ROLLOUTSSTEPRESPONSE']._serialized_end=2737
+  _globals['_ROLLOUTSSTEPRESPONSE_COUNTSENTRY']._serialized_start=873
+  _globals['_ROLLOUTSSTEPRESPONSE_COUNTSENTRY']._serialized_end=918
+  _globals['_ROLLOUTS']._serialized_start=2740
+  _globals['_ROLLOUTS']._serialized_end=3224
 # @@protoc_insertion_point(module_scope)

@@ -191,6 +191,7 @@ class Rollout(_message.Message):
     WAITS_FOR_FIELD_NUMBER: _builtins.int
     VERDICTS_FIELD_NUMBER: _builtins.int
     STANDS_FIELD_NUMBER: _builtins.int
+    RECOUNTED_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     name: _builtins.str
     state: _builtins.str
@@ -213,6 +214,10 @@ class Rollout(_message.Message):
     """With `plan.standing`: the change counts for all members, and an abort leaves it so. Every sync and fetch obeys it. The
     state becomes standing once the worker has also rewritten the `waiting` documents, which other readers see.
     """
+    recounted: _builtins.bool
+    """`counts` and `verdicts` are those of the present members. Only Get does that, in the state standing, if there are at
+    most 5,000 and they are counted within 2 s. Otherwise they are those at the rollout's end: call Survey.
+    """
     @_builtins.property
     def plan(self) -> Global___RolloutPlan: ...
     @_builtins.property
@@ -223,7 +228,9 @@ class Rollout(_message.Message):
 
     @_builtins.property
     def verdicts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
-        """How many devices were good, bad, unknown, waiting (not written yet) and overridden at the worker's last count."""
+        """How many devices were good, bad, unknown, waiting (not written yet) and overridden at the worker's last count, unless
+        `recounted` is set.
+        """
 
     def __init__(
         self,
@@ -242,10 +249,11 @@ class Rollout(_message.Message):
         waits_for: _builtins.str = ...,
         verdicts: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         stands: _builtins.bool = ...,
+        recounted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["plan", b"plan"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "created_ms", b"created_ms", "limit", b"limit", "name", b"name", "namespace", b"namespace", "plan", b"plan", "problem", b"problem", "reason", b"reason", "stage", b"stage", "stands", b"stands", "state", b"state", "total", b"total", "verdicts", b"verdicts", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "created_ms", b"created_ms", "limit", b"limit", "name", b"name", "namespace", b"namespace", "plan", b"plan", "problem", b"problem", "reason", b"reason", "recounted", b"recounted", "stage", b"stage", "stands", b"stands", "state", b"state", "total", b"total", "verdicts", b"verdicts", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -187,14 +187,15 @@ function Spread({ query }) {
   const stage = `${rollout.stage === 1 ? "canary, " : ""}up to ${format.plural(allowed, "device")}`;
   const isUndo = UNDO_STATES.includes(rollout.state);
   const limit = !isUndo && `aborts above ${rollout.plan.maxFailuresPercent}%`;
+  const when = rollout.recounted ? "at present" : "when it ended";
   return html`
     <${Stats}>
       ${!isUndo && html`<${Stat} label="Stage" value=${format.count(rollout.stage)} hint=${stage} />`}
       <${Stat} label="Good" value=${format.count(good)} hint="of ${format.plural(all, "device")}" />
-      <${Stat} label="Unknown" value=${format.count(unknown)} hint=${isActive ? "not judged yet" : "when it ended"} />
-      <${Stat} label="Bad" value=${format.count(bad)} tone=${bad > 0 && "bad"} hint=${isActive ? limit : "when it ended"} />
+      <${Stat} label="Unknown" value=${format.count(unknown)} hint=${isActive ? "not judged yet" : when} />
+      <${Stat} label="Bad" value=${format.count(bad)} tone=${bad > 0 && "bad"} hint=${isActive ? limit : when} />
     <//>
-    <${Card} title="Progress" description=${isActive ? waiting : "The verdicts when it ended."}>
+    <${Card} title="Progress" description=${isActive ? waiting : `The verdicts ${when}.`}>
       <${Outcomes} rollout=${rollout} />
       ${wasActive.current && !isUndo && html`<${Chart} label="Devices over time" points=${points} series=${SERIES} />`}
     <//>

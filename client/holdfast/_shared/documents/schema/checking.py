@@ -39,6 +39,10 @@ SLOW_STEPS: Final = 100_000
 """The cost above which a check counts as slow, which is about 1 ms."""
 LOAD_STEPS: Final = 6
 """The steps of compiling that one attempt to load a schema takes. Without large patterns, it needs three."""
+_CONDITIONAL: Final = frozenset(("then", "else", "dependentSchemas", "dependencies", "unevaluatedProperties"))
+"""The keywords below which an error may depend on other settings. One of anyOf, oneOf or not has no parts."""
+_OF_ANY_OBJECT: Final = ("type", "additionalProperties", "propertyNames", "falseSchema")
+"""The errors of an object that no further field can mend."""
 _WIDE_CLASS: Final = re.compile(r"\\[pPSWDuUx]|-[^\x00-\x7f]|\[\^")
 _SHORTEN: Final = r"instead of a count such as \p{L}{1,200}, write \p{L}+ and maxLength"
 _REPLACE: Final = ". This is the stored schema: replace it with `holdfast device schema -n NAMESPACE --file`"
@@ -259,6 +263,21 @@ def check(text: str, desired: patches.Json) -> None:
         rules.validator.validate(desired)
     except ValueError as error:
         raise _explained("desired", desired, error, ", by the schema of the namespace") from None
+
+
+def check_part(text: str, values: patches.Json) -> None:
+    """Raises INVALID if a stored schema is sure to forbid one of these values, whatever the others are."""
+    rules = _stored(text)
+    while not rules.is_ready:
+        rules.advance()
+    if rules.fault:
+        return
+    rules.steps, _ = steps_for(rules.survey.root, values, explaining=True)
+    for error in rules.validator.iter_errors(values) if rules.steps <= STEPS_MAX else ():
+        is_of_object = type(patches.at(values, tuple(map(str, error.instance_path)))) is dict
+        is_final = not is_of_object or error.kind.name in _OF_ANY_OBJECT
+        if is_final and _CONDITIONAL.isdisjoint(error.evaluation_path):
+            raise _explained("desired", values, error, ", by the schema of the namespace")
 
 
 def _causes(error: Any) -> list[Any]:
