@@ -41,7 +41,7 @@ class Ticket(NamedTuple):
     def decode(cls, text: str, namespace: str, key: bytes) -> Ticket:
         """Decodes a ticket. Raises INVALID if it is damaged or belongs to another key."""
         try:
-            fields = base64.urlsafe_b64decode(text)[:-_CHECKSUM_BYTES]
+            fields = base64.b64decode(text, altchars=b"-_", ignorechars=b"")[:-_CHECKSUM_BYTES]
             incarnation, group, revision = _MARKER.unpack_from(fields)
             claimed_ms = int.from_bytes(fields[_MARKER.size : _MARKER.size + _TIME_BYTES])
             ticket = cls(incarnation, group, revision, claimed_ms)

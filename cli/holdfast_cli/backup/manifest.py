@@ -194,7 +194,8 @@ class Manifest(NamedTuple):
     @classmethod
     def _of(cls, document: dict[str, Any]) -> Manifest:
         images = (Image(**i | {k: bytes.fromhex(i[k]) for k in ("start", "end")}) for i in document["images"])
-        catalog = json_format.ParseDict(document["catalog"], pb.Catalog(), ignore_unknown_fields=True)
+        fields = _url_safe(document["catalog"], pb.Catalog.DESCRIPTOR)
+        catalog = json_format.ParseDict(fields, pb.Catalog(), ignore_unknown_fields=True)
         manifest = cls(
             document["created_ms"], document["version"], document["partial"], catalog, tuple(images)
         )
@@ -204,6 +205,31 @@ class Manifest(NamedTuple):
             skipped=tuple(map(str, document.get("skipped", ()))),
             groups={name: _groups_of(text) for name, text in dict(document.get("groups", {})).items()},
         )
+
+
+def _url_safe(fields: Any, message: Any) -> dict[str, Any]:
+    """Returns a message's JSON with its bytes in the URL-safe alphabet of base64.
+
+    protobuf writes the standard alphabet, but decodes with a function that warns of `+` and `/`, which a
+    later Python will drop.
+    """
+    known = message.fields_by_name
+    return {
+        name: _url_safe_value(value, known[name]) for name, value in dict(fields).items() if name in known
+    }
+
+
+def _url_safe_value(value: Any, field: Any) -> Any:
+    if isinstance(value, list):
+        return [_url_safe_value(each, field) for each in value]
+    if field.type == field.TYPE_BYTES:
+        return base64.urlsafe_b64encode(base64.b64decode(value)).decode()
+    if field.message_type is None:
+        return value
+    if field.message_type.GetOptions().map_entry:
+        of_values = field.message_type.fields_by_name["value"]
+        return {key: _url_safe_value(each, of_values) for key, each in dict(value).items()}
+    return _url_safe(value, field.message_type)
 
 
 def _encoded(groups: GroupRules) -> str:
