@@ -113,7 +113,7 @@ EVICTION_BUGS = (
         (
             Edit(
                 "holdfast_node.cache.policy",
-                "        granted = Size(*map(min, sizes, self.limit))\n",
+                "        granted = Size(*map(min, sizes, self.limit, strict=False))\n",
                 "        granted = self.limit\n",
             ),
         ),

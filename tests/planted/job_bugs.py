@@ -26,7 +26,7 @@ MIRROR_BUGS = (
         (
             Edit(
                 "holdfast_node.cache.mirror.mirror_state",
-                "Progress(*map(max, page, before or page))",
+                "Progress(*map(max, page, before or page, strict=False))",
                 "Progress(*map(max, page, page))",
             ),
         ),
