@@ -34,6 +34,7 @@ def test_no_help_page_loads_what_only_a_running_command_needs():
     modules = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
 
     packages = {name.partition(".")[0] for name in modules} - sys.stdlib_module_names
+    packages.discard("_missing_stdlib_info")  # a part of Python that this list lacks
     assert packages == {"click", "holdfast", "holdfast_cli"}
     assert "asyncio.events" not in modules  # `asyncio` itself is there, and not loaded yet
 

@@ -14,7 +14,6 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from operator import call
-from os.path import commonprefix
 from typing import Final
 
 from holdfast.keys import KeyRange
@@ -94,7 +93,7 @@ class Feeds:
             return existing
         feeds, prefix = self._shared.setdefault(topic.subject.namespace, {}), topic.subject.prefix
         if len(feeds) >= FEEDS_APART and (similar := self._alike(topic, list(feeds.values()))):
-            lengths = sorted(len(commonprefix([prefix, feed.topic.subject.prefix])) for feed in similar)  # noqa: RUF071 - keys, not paths
+            lengths = sorted(_common_length(prefix, feed.topic.subject.prefix) for feed in similar)
             wider = topic.of_prefix(prefix[: lengths[(len(lengths) - 1) // 2]])
             topic, parts = wider, [(wider.subject.places.intersect(self._shards_of(topic)), None)]
         feed = self.own(topic, parts)
@@ -176,3 +175,9 @@ class Feeds:
                 waiter.set_result(None)
         if self._waking:
             asyncio.get_running_loop().call_soon(self._wake_some)
+
+
+def _common_length(one: bytes, other: bytes) -> int:
+    """Returns the length of the prefix that two keys share."""
+    differing = (at for at, (ours, theirs) in enumerate(zip(one, other, strict=False)) if ours != theirs)
+    return next(differing, min(len(one), len(other)))
