@@ -5,7 +5,7 @@ SAFETY := $(foreach module,consensus/guard wal/wal consensus/reads/read_index co
 SERVICE_CHAOS = --nemesis kill-leader,isolate-leader,partition-clients,pause-leader,pause-follower,reshape \
   --time $(or $(CHAOS_SECONDS),90) --interval 2 --clients 3 --rate 150 --rate-min 20 $(if $(SEED),--seed $(SEED)) \
   $(if $(OUT),--out $(OUT)) $(ARGS)
-# Vetted with the libraries of client/go. Its own module has etcd's versions of them, and would compile gRPC a second time.
+# Vetted with the libraries of client/go. Its own module would compile gRPC a second time.
 GOLOAD := $(abspath $(filter-out %/peers.go,$(wildcard bench/goload/*.go)))
 # Maven ends before an optimizing compiler would pay off.
 SHORT_LIVED_JVM := -XX:TieredStopAtLevel=1
