@@ -29,11 +29,11 @@ from holdfast_raft.errors import (
 )
 from holdfast_raft.platform.clock import Clock
 
-from holdfast_node.raft_group import RaftGroup
+from holdfast_node.raft_group import Driver, RaftGroup
 
-# After this many seconds without a confirmed leader, the reason is NO_QUORUM instead of NOT_LEADER. An
+# After both these times without a confirmed leader, the reason is NO_QUORUM instead of NOT_LEADER. An
 # ordinary election takes less.
-NO_QUORUM_AFTER = 1.0
+NO_QUORUM_AFTER_S, NO_QUORUM_AFTER_ELECTION_TIMEOUTS = 1.0, 1.5
 
 _REASONS: dict[type[RaftError], Reason] = {
     NotLeader: Reason.NOT_LEADER,
@@ -86,8 +86,9 @@ class CircuitBreaker:
     The group's own heartbeats find out when a majority answers again, so no operation is sent as a probe.
     """
 
-    def __init__(self, group: RaftGroup, entry: MapEntry, clock: Clock) -> None:
+    def __init__(self, group: RaftGroup, driver: Driver, entry: MapEntry, clock: Clock) -> None:
         self._group = group
+        self._driver = driver
         self.entry = entry
         self._clock = clock
         self.open_since: float | None = None
@@ -105,9 +106,12 @@ class CircuitBreaker:
             self.open_since = None
         elif self.open_since is None or self._leader_changes != group.leader_changes:
             self.open_since, self._leader_changes = now, group.leader_changes
-        elif now - self.open_since > NO_QUORUM_AFTER:
+        elif now - self.open_since > self._election_s_max():
             return error(
                 Reason.NO_QUORUM,
                 f"this replica knows no leader of shard {self.entry.group} that a majority confirms",
             )
         return not_leader(self.entry, group.leader)
+
+    def _election_s_max(self) -> float:
+        return max(NO_QUORUM_AFTER_S, NO_QUORUM_AFTER_ELECTION_TIMEOUTS * self._driver.timing.timeout_max)
