@@ -93,7 +93,7 @@ class Feeds:
             return existing
         feeds, prefix = self._shared.setdefault(topic.subject.namespace, {}), topic.subject.prefix
         if len(feeds) >= FEEDS_APART and (similar := self._alike(topic, list(feeds.values()))):
-            lengths = sorted(_common_length(prefix, feed.topic.subject.prefix) for feed in similar)
+            lengths = sorted(_shared_length(prefix, feed.topic.subject.prefix) for feed in similar)
             wider = topic.of_prefix(prefix[: lengths[(len(lengths) - 1) // 2]])
             topic, parts = wider, [(wider.subject.places.intersect(self._shards_of(topic)), None)]
         feed = self.own(topic, parts)
@@ -177,7 +177,7 @@ class Feeds:
             asyncio.get_running_loop().call_soon(self._wake_some)
 
 
-def _common_length(one: bytes, other: bytes) -> int:
+def _shared_length(one: bytes, other: bytes) -> int:
     """Returns the length of the prefix that two keys share."""
     differing = (at for at, (ours, theirs) in enumerate(zip(one, other, strict=False)) if ours != theirs)
     return next(differing, min(len(one), len(other)))
