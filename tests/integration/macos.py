@@ -35,11 +35,12 @@ def imitate(folder: str) -> None:
     socket.TCP_KEEPALIVE = socket.TCP_KEEPIDLE
     _imitate_fcntl(Path(folder, FULL_SYNCS))
     _imitate_file_limit()
+    os.process_cpu_count = os.cpu_count
     waitid = os.waitid
     os.waitid = lambda kind, child, options: waitid(kind, child, options | os.WSTOPPED)
     for module, names in LINUX_ONLY:
         for name in names.split():
-            delattr(module, name)
+            vars(module).pop(name, None)  # some builds of Python lack a few
     sys.addaudithook(_refuse_what_macos_lacks)
 
 

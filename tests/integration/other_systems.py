@@ -11,6 +11,7 @@ import asyncio, http.server, multiprocessing, os, select, signal, socket, subpro
 import click, click.testing, grpc.aio, paho.mqtt.client, prompt_toolkit
 import rich.console, rich.live, rich.progress, rich.table
 sysconfig.get_config_vars()
+asyncio.new_event_loop().close()
 sys.platform = {system!r}
 if sys.platform == "win32":
     for name in "fcntl grp posix pty pwd readline resource syslog termios tty uvloop".split():
