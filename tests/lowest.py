@@ -21,7 +21,7 @@ ENVIRONMENT = ROOT / ".cache/lowest"
 UV = Path(sys.executable).with_name("uv")
 NEEDED_BY_TESTS = (
     *("pytest", "pytest-timeout", "hypothesis", "attrs", "werkzeug", "starlette", "psycopg[binary]"),
-    *("aiosqlite", "pydantic", "awsiotsdk"),
+    *("aiosqlite", "greenlet", "pydantic", "awsiotsdk"),
 )
 
 _SDK, _CLI, _NODE = "unit/holdfast", "unit/holdfast_cli", "unit/holdfast_node"

@@ -88,7 +88,9 @@ class Sqlite(Database):
         for file in self.path.parent.glob(f"{self.path.name}*"):
             file.unlink(missing_ok=True)
         self._queries = {}
-        self.connection = sqlite3.connect(self.path, 60, isolation_level=None, check_same_thread=False)
+        self.connection = sqlite3.connect(
+            self.path, timeout=60, isolation_level=None, check_same_thread=False
+        )
         settings = ("PRAGMA synchronous = OFF", "PRAGMA journal_mode = WAL", "PRAGMA foreign_keys = ON")
         self.connection.executescript(";".join((*settings, *statements)))
 

@@ -418,7 +418,7 @@ def test_hostile_bodies_are_refused_while_others_are_served(cluster, web):
     bomb = gzip.compress(bytes(17 * MIB), 1)
     for body, headers, status, words in (
         (b"[" * fill, {}, 400, "100000 values"),
-        (b'{"key":' * 9000, {}, 400, "levels"),
+        (b'{"key":' * 99_000, {}, 400, "levels"),
         (b'{"put":{"ttlMs":' + b"9" * fill + b"}}", {}, 400, "40 digits"),
         (bomb, GZIP, 413, "16777216 bytes"),
         (bomb[:-4] + b"\x09\0\0\0", GZIP, 400, "cut off"),

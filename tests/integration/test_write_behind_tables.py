@@ -268,12 +268,17 @@ def test_a_job_says_what_the_strings_of_other_writers_mean_as_bytes(database, ac
 @sqlite
 def test_sqlite_changes_no_value_unnoticed(database):
     """It would take text in an integer column, and turn text into a number in a column of an unknown type."""
+
+    def rounded(number):  # versions of SQLite print different numbers of digits
+        ((text,),) = database(f"SELECT CAST({float(number)!r} AS text)")
+        return Differs(text)
+
     check_cells(database, {
         "INTEGER": {"5": "5", '"x"': None, "5.5": "5.5", "9223372036854775808": None},
-        "REAL": {"0.5": "0.5", "9007199254740993": Differs("9.00719925474099e+15")},
-        "DECIMAL(30, 2)": {"1.25": "1.25", "12345678901234567890.25": Differs("1.23456789012346e+19")},
+        "REAL": {"0.5": "0.5", "9007199254740993": rounded(9007199254740993)},
+        "DECIMAL(30, 2)": {"1.25": "1.25", "12345678901234567890.25": rounded(12345678901234567890)},
         "STRING": {'"abc"': "abc", '"7"': "7", '"007"': None, '"1e3"': None},
-        "JSON": {'{"a": 1}': '{"a":1}', "12345678901234567890123": Differs("1.23456789012346e+22")},
+        "JSON": {'{"a": 1}': '{"a":1}', "12345678901234567890123": rounded(12345678901234567890123)},
         "BOOLEAN": {"true": "1", '"no"': None},
         "TEXT": {'"007"': "007", "1.10": "1.10"},
     })  # fmt: skip
