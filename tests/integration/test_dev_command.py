@@ -24,14 +24,14 @@ pytestmark = pytest.mark.slow
 ONE_NODE = ("--nodes", "1")
 CONNECT = "import holdfast, os, signal, sys\ncache = holdfast.connect_blocking(timeout_s=60)\n"
 # Waits for a signal, and then uses the cluster, as a test's teardown does.
-TEARDOWN = f"""{CONNECT}
-signal.signal(signal.SIGTERM, signal.default_int_handler)
-try:
-    print("waiting", flush=True)
-    signal.pause()
-except KeyboardInterrupt:
-    print("counted", cache.increment("teardowns").value, flush=True)
-    sys.exit(9)
+# The signals are blocked, because `pause` would miss one that comes just before it.
+TEARDOWN = f"""import signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGTERM])
+{CONNECT}
+print("waiting", flush=True)
+signal.sigwait([signal.SIGINT, signal.SIGTERM])
+print("counted", cache.increment("teardowns").value, flush=True)
+sys.exit(9)
 """
 # Counts until a kill, a pause and a split are over, which are the first faults of its seed.
 COUNTS_ONCE = f"""{CONNECT}

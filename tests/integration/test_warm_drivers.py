@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
 import math
 from dataclasses import dataclass
@@ -130,13 +131,20 @@ def test_the_query_runs_once_for_the_keys_and_once_for_the_rows(server, driver):
         assert link.execute(f"SELECT last_value FROM {driver}").fetchone() == (900,)
 
 
-@pytest.mark.parametrize("driver", DRIVERS)
-def test_a_lost_connection_is_a_failure(server, driver):
+# pg8000 leaves the socket of a broken connection to the garbage collector, which would blame a later test.
+LEAKS = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2", pytest.param("pg8000", marks=LEAKS), "asyncpg"])
+def test_a_lost_connection_is_a_failure(server, driver, caplog):
     """It is not taken for the end of the rows."""
+    caplog.set_level("CRITICAL", "sqlalchemy")  # a captured record would keep the connection
     ends = "CASE n WHEN 300 THEN pg_terminate_backend(pg_backend_pid()) END"
-    _, result = warm(server, driver, f"SELECT n, {ends} AS ends FROM generate_series(1, 450) n")
+    result = warm(server, driver, f"SELECT n, {ends} AS ends FROM generate_series(1, 450) n")[1]
 
     assert (result.exit_code, "the database reports" in result.stderr) == (1, True)
+    del result
+    gc.collect()
 
 
 @pytest.mark.parametrize("driver", DRIVERS)
