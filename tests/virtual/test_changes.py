@@ -244,7 +244,7 @@ async def test_a_change_does_not_succeed_while_a_shard_lacks_it(cluster):
 
     failure = await failure_of(consumer.set(set_consumer={"name": "second"}, timeout_s=2))
     assert "some shards may not keep its changes" in failure.details()
-    failure = await failure_of(consumer.set(eviction="EVICTION_NOEVICT", timeout_s=1))
+    failure = await failure_of(consumer.set(eviction="EVICTION_NOEVICT", timeout_s=5))
     assert re.search(r"shard \d+ has not confirmed", failure.details())
 
     await cluster.start()

@@ -24,7 +24,9 @@ async def snapshot_of(client, timeout_s=15):
         async for item in watch:
             if isinstance(item, holdfast.Event):
                 values[item.key] = item.value
-            elif item.kind is holdfast.MarkKind.CAUGHT_UP:
+            elif item.kind is holdfast.MarkKind.SNAPSHOT_BEGINS:  # also after an interrupted one
+                values = {key: value for key, value in values.items() if not item.holds(key)}
+            else:
                 break
     return values
 
