@@ -7,8 +7,9 @@ from holdfast.errors import Reason
 from holdfast.types import Outcome
 from holdfast_node.shard.errors import CircuitBreaker, from_raft
 from holdfast_raft import errors
+from holdfast_raft.consensus.election import Timing
 
-from tests.unit.holdfast_node.scripted import ENTRY, Clock, Group
+from tests.unit.holdfast_node.scripted import ENTRY, Clock, Driver, Group
 
 FAILURES = [
     (errors.NotLeader(2), Reason.NOT_LEADER),
@@ -54,7 +55,7 @@ def test_another_leader_starts_a_new_loss_of_the_quorum() -> None:
     clock = Clock()
     group = Group(None, clock, leading=False)
     group.quorum, group.leader = False, None
-    circuit = CircuitBreaker(group, ENTRY, clock)
+    circuit = CircuitBreaker(group, Driver(clock), ENTRY, clock)
     circuit.refusal()
     clock.now += 60
     assert circuit.refusal().reason is Reason.NO_QUORUM
@@ -62,3 +63,17 @@ def test_another_leader_starts_a_new_loss_of_the_quorum() -> None:
     group.leader_changes += 1
 
     assert circuit.refusal().reason is Reason.NOT_LEADER
+
+
+@pytest.mark.parametrize(("timeout_s", "reason"), [(0.6, Reason.NO_QUORUM), (6, Reason.NOT_LEADER)])
+def test_a_long_election_is_no_loss_of_the_quorum(timeout_s, reason) -> None:
+    clock = Clock()
+    group, driver = Group(None, clock, leading=False), Driver(clock)
+    group.quorum, group.leader = False, None
+    driver.timing = Timing(timeout_s / 2, timeout_s)
+    circuit = CircuitBreaker(group, driver, ENTRY, clock)
+    circuit.refusal()
+
+    clock.now += 5
+
+    assert circuit.refusal().reason is reason
