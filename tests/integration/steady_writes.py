@@ -63,7 +63,9 @@ class SteadyWrites:
     async def drained(self) -> None:
         """Waits until every write has ended."""
         while self._open:
-            await asyncio.gather(*self._open)
+            awaited = set(self._open)
+            await asyncio.gather(*awaited)
+            self._open -= awaited  # if they had all ended, `gather` has not let their callbacks run
 
     async def _one(self, number: int) -> None:
         is_addition = number % 10 == 9
