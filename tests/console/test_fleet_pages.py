@@ -498,7 +498,7 @@ def test_a_withheld_default_is_shown_with_its_reason(page, node):
     page.get_by_role("link", name="g59").click()
     expect(row(page, "Default problems", "59/full")).to_contain_text("schema")
     page.get_by_role("link", name="Search among them").click()
-    expect(page.get_by_label("Default problems")).to_be_checked()
+    expect(page.get_by_role("checkbox", name="Default problems")).to_be_checked()
     page.get_by_role("link", name="59/full").click()
     expect(row(page, "Fields", "fan")).to_contain_text(re.compile("1 of group g59: withheld: .*schema"))
     expect(page.get_by_role("button", name="Reset fan")).to_have_count(0)
