@@ -61,7 +61,7 @@ USED_IN = {
         f"{_SDK}/_shared/protocol",
         f"{_SDK}/test_client.py",
         f"{_NODE}/web/test_json_mapping.py",
-        f"{_REAL_NODE}::test_reflection_lists_the_services_with_their_descriptors",
+        f"{_REAL_NODE}::test_reflection_describes_every_symbol_that_it_lists",
     ],
     "rdb-py": [f"{_CLI}/files/test_redis.py"],
     "redis": [f"{_CLI}/files/test_redis_urls.py", "integration/test_load_from_redis.py"],

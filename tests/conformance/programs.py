@@ -38,9 +38,9 @@ def node(home: Path) -> Command:
 
 
 def grpcurl(_: Path) -> Command:
-    if not shutil.which("grpcurl"):
+    if not examples.GRPCURL:
         raise Missing("not installed: grpcurl, which conda-forge has")
-    return ["grpcurl"]
+    return [examples.GRPCURL]
 
 
 def buf(_: Path) -> Command:

@@ -17,6 +17,8 @@ QUICK = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
 
 Command = list[str]
 
+GRPCURL = shutil.which("grpcurl", path=ROOT / ".cache/grpcurl/bin") or shutil.which("grpcurl")
+
 
 class Missing(Exception):
     """A language cannot be tried here. Says why."""

@@ -8,9 +8,13 @@ from collections.abc import Iterator
 
 import grpc
 import pytest
+from google.protobuf.descriptor import FileDescriptor
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
+from grpc_reflection.v1alpha.reflection_pb2 import ServerReflectionRequest
+from grpc_reflection.v1alpha.reflection_pb2_grpc import ServerReflectionStub
 from holdfast.v1 import types_pb2
 
 from tests.integration.direct import Node
@@ -54,22 +58,35 @@ def test_the_health_service_reports_each_shard(cluster: ProcessCluster) -> None:
         assert refusal.value.code() is grpc.StatusCode.NOT_FOUND
 
 
-def test_reflection_lists_the_services_with_their_descriptors(cluster: ProcessCluster) -> None:
-    """Server reflection returns all public services with the fields of their messages."""
+def symbols_of(container):
+    """Yields the full name of all that a file or message declares, as protobuf's own descriptors spell it."""
+    is_file = isinstance(container, FileDescriptor)
+    for service in container.services_by_name.values() if is_file else ():
+        yield from (each.full_name for each in (service, *service.methods))
+    for enum in container.enum_types_by_name.values():
+        yield enum.full_name
+        yield from (f"{enum.full_name}.{value.name}" for value in enum.values)
+    for message in container.message_types_by_name.values() if is_file else container.nested_types:
+        yield from (each.full_name for each in (message, *message.fields, *message.oneofs))
+        yield from symbols_of(message)
+
+
+def test_reflection_describes_every_symbol_that_it_lists(cluster: ProcessCluster) -> None:
+    """It gives the file of each service, method, message, field and enum value."""
     with grpc.insecure_channel(cluster.nodes[2].address) as channel:
         database = ProtoReflectionDescriptorDatabase(channel)
-        services = set(database.get_services())
-        assert {
-            "holdfast.v1.Cache",
-            "holdfast.v1.Watch",
-            "holdfast.v1.Placement",
-            "grpc.health.v1.Health",
-        } <= services
         pool = DescriptorPool(database)
-        for name in services:
-            assert pool.FindServiceByName(name).methods
-        put = pool.FindMessageTypeByName("holdfast.v1.Put")
-        assert "ttl_ms" in put.fields_by_name
+        files = [pool.FindServiceByName(name).file for name in database.get_services()]
+        files += [imported for file in files for imported in file.dependencies]
+        expected = {symbol: file.name for file in files for symbol in symbols_of(file)}
+
+        requests = (ServerReflectionRequest(file_containing_symbol=symbol) for symbol in expected)
+        responses = ServerReflectionStub(channel).ServerReflectionInfo(requests)
+        encoded = (each.file_descriptor_response.file_descriptor_proto[:1] or [b""] for each in responses)
+        found = [FileDescriptorProto.FromString(first).name for (first,) in encoded]
+
+    assert dict(zip(expected, found, strict=True)) == expected
+    assert {"holdfast.v1.Cache.Get", "holdfast.v1.Put.ttl_ms", "grpc.health.v1.Health.Check"} < set(expected)
 
 
 def test_http_pages(cluster: ProcessCluster) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shlex
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -13,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.command_line import Holdfast
-from tests.integration.example_programs import ROOT, Missing, go, run
+from tests.integration.example_programs import GRPCURL, ROOT, Missing, go, run
 from tests.integration.process_cluster import ProcessCluster, running
 
 pytestmark = pytest.mark.slow
@@ -85,12 +84,11 @@ def commands(cluster: ProcessCluster) -> list[list[str]]:
 
 
 def runnable(words: list[str]) -> list[str]:
-    """A command as this machine can run it. Without grpcurl, `buf curl` makes the same call."""
-    if words[0] == "grpcurl" and not shutil.which("grpcurl"):
-        data, address, method = words[-3:]
-        words = ["buf", "curl", "--protocol", "grpc", "--http2-prior-knowledge", "-d", data]
-        words.append(f"http://{address}/{method}")
-    return [str(ROOT / ".ci/buf"), *words[1:]] if words[0] == "buf" else words
+    """A command with the path of its program."""
+    program = ROOT / ".ci/buf" if words[0] == "buf" else GRPCURL
+    if not program:
+        pytest.skip("grpcurl is not installed")
+    return [str(program), *words[1:]]
 
 
 def test_the_commands_of_the_guide_work(cluster: ProcessCluster) -> None:
@@ -99,6 +97,23 @@ def test_the_commands_of_the_guide_work(cluster: ProcessCluster) -> None:
 
     assert "eco" in answers[1]
     assert len(answers) > 5
+
+
+@pytest.mark.parametrize(
+    ("symbol", "comment"),
+    [
+        ("Cache", "// Reads and writes keys."),
+        ("Cache.Get", "// Reads one key."),
+        ("DevicesUpdateRequest.desired", "as JSON inside a string"),
+        ("DevicesUpdateRequest", "as JSON inside a string"),
+        ("Level.LEVEL_ANY", "// Returns whatever the replica has"),
+        ("Rollouts.Step", "// Internal: "),
+    ],
+)
+def test_grpcurl_shows_the_comment_of_a_symbol(cluster: ProcessCluster, symbol: str, comment: str) -> None:
+    words = ["grpcurl", "-plaintext", cluster.nodes[1].address, "describe", f"holdfast.v1.{symbol}"]
+
+    assert comment in answer(runnable(words))
 
 
 def test_the_device_operations_of_the_readme_work(cluster: ProcessCluster) -> None:

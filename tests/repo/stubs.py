@@ -1,4 +1,4 @@
-"""Generates the stubs and the OpenAPI file of proto/ (--write), or lists the committed files that differ.
+"""Generates the stubs, descriptors and OpenAPI file of proto/ (--write), or lists the files that differ.
 
 Directory, proto package and Python import have the same name, so a stub of proto/holdfast_raft/v1 is in
 raft/holdfast_raft/v1.
@@ -14,9 +14,11 @@ import tempfile
 from pathlib import Path
 
 import openapi
+from google.protobuf.descriptor_pb2 import FileDescriptorSet, SourceCodeInfo
 
 ROOT = Path(__file__).resolve().parents[2]
 OPENAPI = ROOT / "cachenode/holdfast_node/web/openapi.json"
+DESCRIPTORS = ROOT / "cachenode/holdfast_node/rpc/descriptors.binpb"
 GO_STUBS = ROOT / "client/go/holdfastv1"
 HOMES = {"holdfast": "client", "holdfast_raft": "raft", "holdfast_node": "cachenode"}
 PROTOC = (sys.executable, "-m", "grpc_tools.protoc", f"-I{ROOT / 'proto'}")
@@ -52,6 +54,21 @@ def go_differences(made: Path, *, write: bool) -> list[Path]:
     return [GO_STUBS / name for name in sorted(old | new) if old.get(name) != new.get(name)]
 
 
+def for_reflection(descriptors: bytes) -> bytes:
+    """Returns the files of the public services, with the only source information that grpcurl shows."""
+    files = [each for each in FileDescriptorSet.FromString(descriptors).file if each.package == "holdfast.v1"]
+    imported = {name for file in files if file.service for name in file.dependency}
+    public = FileDescriptorSet(file=[file for file in files if file.service or file.name in imported])
+    for file in public.file:
+        commented = [each for each in file.source_code_info.location if each.leading_comments]
+        kept = [
+            {"path": each.path[:], "span": each.span[:], "leading_comments": each.leading_comments}
+            for each in commented
+        ]
+        file.source_code_info.CopyFrom(SourceCodeInfo(location=kept))
+    return public.SerializeToString(deterministic=True)
+
+
 def is_wanted(path: Path) -> bool:
     """Whether to keep a generated file: messages always, services only if the proto has some."""
     if "_pb2_grpc" not in path.name:
@@ -67,11 +84,13 @@ def main() -> int:
         made = Path(folder)
         generate(made)
         differing = go_differences(made / "go", write=write)
-        text = openapi.document((made / "descriptors").read_bytes())
-        if not OPENAPI.exists() or OPENAPI.read_text() != text:
-            differing.append(OPENAPI)
-            if write:
-                OPENAPI.write_text(text)
+        descriptors = (made / "descriptors").read_bytes()
+        derived = {OPENAPI: openapi.document(descriptors).encode(), DESCRIPTORS: for_reflection(descriptors)}
+        for target, content in derived.items():
+            if not target.exists() or target.read_bytes() != content:
+                differing.append(target)
+                if write:
+                    target.write_bytes(content)
         wanted = set()
         for source in sorted(p for p in made.rglob("*_pb2*") if p.is_file() and is_wanted(p)):
             relative = source.relative_to(made)

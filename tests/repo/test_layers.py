@@ -194,10 +194,10 @@ STOPS_AT = {
         "holdfast_chaos.cli.harness",
         "holdfast_chaos.node.__main__",
     ),
-    "grpc_reflection": ("holdfast_node.rpc.reflection",),
+    "grpc_reflection": ("holdfast_node.rpc.descriptors", "holdfast_node.rpc.reflection"),
     "grpc_health": (
+        "holdfast_node.rpc.descriptors",
         "holdfast_node.rpc.health_service",
-        "holdfast_node.rpc.reflection",
     ),
     # Message classes: these modules convert between them and our own types.
     "holdfast.v1": (

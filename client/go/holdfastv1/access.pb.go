@@ -101,8 +101,9 @@ func (Right_Permission) EnumDescriptor() ([]byte, []int) {
 
 // One permission, on the keys of a namespace that have a prefix.
 type Right struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	Permission Right_Permission       `protobuf:"varint,1,opt,name=permission,proto3,enum=holdfast.v1.Right_Permission" json:"permission,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What the right allows. Required.
+	Permission Right_Permission `protobuf:"varint,1,opt,name=permission,proto3,enum=holdfast.v1.Right_Permission" json:"permission,omitempty"`
 	// The namespace, or "*" for all namespaces.
 	Namespace string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The key prefix. If empty, the permission covers all keys. `{user}` is replaced by the caller's name, and must be
@@ -163,6 +164,7 @@ func (x *Right) GetPrefix() []byte {
 	return nil
 }
 
+// A named set of permissions.
 type Role struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1..64 characters of [A-Za-z0-9._@-].
@@ -217,11 +219,13 @@ func (x *Role) GetRights() []*Right {
 	return nil
 }
 
+// A caller, or a set of callers with similar names.
 type User struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1..64 characters of [A-Za-z0-9._@-]. A name that ends in `*` covers all callers whose name starts with the text
 	// before it. A caller is matched to the user with exactly its name, or else to the longest such pattern.
-	Name          string   `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The names of the user's roles.
 	Roles         []string `protobuf:"bytes,2,rep,name=roles,proto3" json:"roles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -271,11 +275,14 @@ func (x *User) GetRoles() []string {
 	return nil
 }
 
+// What the cluster stores of an API token or a signing key.
 type ApiToken struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The part of the token between the underscores. It is not secret.
-	Id          string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	User        string `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The user whose permissions it has.
+	User string `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
+	// The human-readable description that it was created with.
 	Description string `protobuf:"bytes,3,opt,name=description,proto3" json:"description,omitempty"`
 	// When the token was created, in ms since 1970.
 	CreatedMs uint64 `protobuf:"varint,4,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
@@ -570,7 +577,8 @@ func (x *IssuedCertificate) GetValidFromMs() uint64 {
 // A namespace's settings for auditing, and for how fresh a node's copy of the permissions must be.
 type NamespaceAccess struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The name of the namespace.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Whether writes are recorded in the audit log.
 	AuditWrites *bool `protobuf:"varint,2,opt,name=audit_writes,json=auditWrites,proto3,oneof" json:"audit_writes,omitempty"`
 	// Whether the change history records who made each change, and when.
@@ -849,12 +857,14 @@ func (*GetAccessRequest) Descriptor() ([]byte, []int) {
 }
 
 type GetAccessResponse struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Enabled bool                   `protobuf:"varint,1,opt,name=enabled,proto3" json:"enabled,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether access control is enabled.
+	Enabled bool `protobuf:"varint,1,opt,name=enabled,proto3" json:"enabled,omitempty"`
 	// The version of the access table, which increases with every change.
 	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
 	// The nodes that have not received that version.
-	NodesBehind   []uint32           `protobuf:"varint,3,rep,packed,name=nodes_behind,json=nodesBehind,proto3" json:"nodes_behind,omitempty"`
+	NodesBehind []uint32 `protobuf:"varint,3,rep,packed,name=nodes_behind,json=nodesBehind,proto3" json:"nodes_behind,omitempty"`
+	// The access settings of namespaces.
 	Namespaces    []*NamespaceAccess `protobuf:"bytes,4,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -955,9 +965,11 @@ func (*EnableAccessRequest) Descriptor() ([]byte, []int) {
 }
 
 type EnableAccessResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Change *AccessChange          `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
-	Token  *ApiToken              `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether anything changed, and which nodes do not know it yet.
+	Change *AccessChange `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
+	// The new API token of the user `admin`.
+	Token *ApiToken `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
 	// The API token itself. It is not stored, so it cannot be shown again.
 	Secret        string `protobuf:"bytes,3,opt,name=secret,proto3" json:"secret,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1052,8 +1064,9 @@ func (*DisableAccessRequest) Descriptor() ([]byte, []int) {
 }
 
 type DisableAccessResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Change        *AccessChange          `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether anything changed, and which nodes do not know it yet.
+	Change        *AccessChange `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1141,9 +1154,11 @@ func (x *SetNamespaceAccessRequest) GetNamespace() *NamespaceAccess {
 }
 
 type SetNamespaceAccessResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Change        *AccessChange          `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
-	Namespace     *NamespaceAccess       `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether anything changed, and which nodes do not know it yet.
+	Change *AccessChange `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
+	// The settings after the call.
+	Namespace     *NamespaceAccess `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1238,8 +1253,9 @@ func (x *ListUsersRequest) GetName() string {
 }
 
 type ListUsersResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Users         []*User                `protobuf:"bytes,1,rep,name=users,proto3" json:"users,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The users.
+	Users         []*User `protobuf:"bytes,1,rep,name=users,proto3" json:"users,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1283,7 +1299,8 @@ func (x *ListUsersResponse) GetUsers() []*User {
 
 type SetUserRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The user's name. Required.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// If true, creates the user, which must not exist yet. If false, the user must already exist.
 	Create bool `protobuf:"varint,2,opt,name=create,proto3" json:"create,omitempty"`
 	// The names of the roles to grant.
@@ -1353,9 +1370,11 @@ func (x *SetUserRequest) GetRevoke() []string {
 }
 
 type SetUserResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Change        *AccessChange          `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
-	User          *User                  `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether anything changed, and which nodes do not know it yet.
+	Change *AccessChange `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
+	// The user after the call.
+	User          *User `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1405,8 +1424,9 @@ func (x *SetUserResponse) GetUser() *User {
 }
 
 type DeleteUserRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The user's name. Required.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1449,9 +1469,11 @@ func (x *DeleteUserRequest) GetName() string {
 }
 
 type DeleteUserResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Change *AccessChange          `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
-	User   *User                  `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether anything changed, and which nodes do not know it yet.
+	Change *AccessChange `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
+	// The deleted user.
+	User *User `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
 	// The wildcard user (a name ending in `*`) that a newly issued certificate with this name is matched to. Empty if
 	// there is none.
 	FallsBackTo   string `protobuf:"bytes,3,opt,name=falls_back_to,json=fallsBackTo,proto3" json:"falls_back_to,omitempty"`
@@ -1556,8 +1578,9 @@ func (x *ListRolesRequest) GetName() string {
 }
 
 type ListRolesResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Roles         []*Role                `protobuf:"bytes,1,rep,name=roles,proto3" json:"roles,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The roles.
+	Roles         []*Role `protobuf:"bytes,1,rep,name=roles,proto3" json:"roles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1601,7 +1624,8 @@ func (x *ListRolesResponse) GetRoles() []*Role {
 
 type SetRoleRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The role's name. Required.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// If true, creates the role, which must not exist yet. If false, the role must already exist.
 	Create bool `protobuf:"varint,2,opt,name=create,proto3" json:"create,omitempty"`
 	// The permissions to grant.
@@ -1671,9 +1695,11 @@ func (x *SetRoleRequest) GetRevoke() []*Right {
 }
 
 type SetRoleResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Change        *AccessChange          `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
-	Role          *Role                  `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether anything changed, and which nodes do not know it yet.
+	Change *AccessChange `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
+	// The role after the call.
+	Role          *Role `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1723,8 +1749,9 @@ func (x *SetRoleResponse) GetRole() *Role {
 }
 
 type DeleteRoleRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The role's name. Required.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1767,9 +1794,11 @@ func (x *DeleteRoleRequest) GetName() string {
 }
 
 type DeleteRoleResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Change        *AccessChange          `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
-	Role          *Role                  `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether anything changed, and which nodes do not know it yet.
+	Change *AccessChange `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
+	// The deleted role.
+	Role          *Role `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1864,8 +1893,9 @@ func (x *ListTokensRequest) GetId() string {
 }
 
 type ListTokensResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Tokens        []*ApiToken            `protobuf:"bytes,1,rep,name=tokens,proto3" json:"tokens,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The API tokens and signing keys.
+	Tokens        []*ApiToken `protobuf:"bytes,1,rep,name=tokens,proto3" json:"tokens,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1981,9 +2011,11 @@ func (x *CreateTokenRequest) GetNeverExpires() bool {
 }
 
 type CreateTokenResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Change *AccessChange          `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
-	Token  *ApiToken              `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether anything changed, and which nodes do not know it yet.
+	Change *AccessChange `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
+	// The new token, without its secret.
+	Token *ApiToken `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
 	// The API token itself. It is not stored, so it cannot be shown again.
 	Secret        string `protobuf:"bytes,3,opt,name=secret,proto3" json:"secret,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2164,9 +2196,11 @@ func (*CreateDeviceTokenRequest_Device) isCreateDeviceTokenRequest_Subject() {}
 func (*CreateDeviceTokenRequest_PublicKey) isCreateDeviceTokenRequest_Subject() {}
 
 type CreateDeviceTokenResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Change *AccessChange          `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
-	Token  *ApiToken              `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether anything changed, and which nodes do not know it yet.
+	Change *AccessChange `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
+	// The new token without its secret, or the signing key.
+	Token *ApiToken `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
 	// The API token itself, which cannot be shown again. Empty if you registered a public key.
 	Secret        string `protobuf:"bytes,3,opt,name=secret,proto3" json:"secret,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2226,7 +2260,8 @@ func (x *CreateDeviceTokenResponse) GetSecret() string {
 
 type RevokeTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The ApiToken.id. Required.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// For a signing key, revokes only the token of this device. A signing key needs either this or `all_devices`.
 	Device string `protobuf:"bytes,2,opt,name=device,proto3" json:"device,omitempty"`
 	// For a signing key, revokes the key and all tokens that it has signed.
@@ -2287,9 +2322,11 @@ func (x *RevokeTokenRequest) GetAllDevices() bool {
 }
 
 type RevokeTokenResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Change        *AccessChange          `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
-	Token         *ApiToken              `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether anything changed, and which nodes do not know it yet.
+	Change *AccessChange `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
+	// The token or signing key that the call concerned.
+	Token         *ApiToken `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2554,9 +2591,11 @@ func (x *RevokeCertificateRequest) GetBridgesOnly() bool {
 }
 
 type RevokeCertificateResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Change        *AccessChange          `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
-	Revocation    *Revocation            `protobuf:"bytes,2,opt,name=revocation,proto3" json:"revocation,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether anything changed, and which nodes do not know it yet.
+	Change *AccessChange `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
+	// The stored revocation.
+	Revocation    *Revocation `protobuf:"bytes,2,opt,name=revocation,proto3" json:"revocation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2606,8 +2645,9 @@ func (x *RevokeCertificateResponse) GetRevocation() *Revocation {
 }
 
 type UnrevokeCertificateRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The Revocation.key. Required.
+	Key           string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2650,9 +2690,11 @@ func (x *UnrevokeCertificateRequest) GetKey() string {
 }
 
 type UnrevokeCertificateResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Change        *AccessChange          `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
-	Revocation    *Revocation            `protobuf:"bytes,2,opt,name=revocation,proto3" json:"revocation,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether anything changed, and which nodes do not know it yet.
+	Change *AccessChange `protobuf:"bytes,1,opt,name=change,proto3" json:"change,omitempty"`
+	// The revocation that was lifted.
+	Revocation    *Revocation `protobuf:"bytes,2,opt,name=revocation,proto3" json:"revocation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

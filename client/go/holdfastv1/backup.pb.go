@@ -23,15 +23,21 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// What a backup stores besides the keys and the groups of devices.
 type Catalog struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId   string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Incarnation uint64                 `protobuf:"varint,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	Namespaces  []*Namespace           `protobuf:"bytes,3,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
-	Planning    *Planning              `protobuf:"bytes,4,opt,name=planning,proto3" json:"planning,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the cluster.
+	ClusterId string `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// The cluster's incarnation (see Welcome).
+	Incarnation uint64 `protobuf:"varint,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	// The namespaces with their settings.
+	Namespaces []*Namespace `protobuf:"bytes,3,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	// The planner's settings.
+	Planning *Planning `protobuf:"bytes,4,opt,name=planning,proto3" json:"planning,omitempty"`
 	// Users, roles, hashes of API tokens and their settings, in the nodes' internal encoding.
-	Access        map[string][]byte `protobuf:"bytes,5,rep,name=access,proto3" json:"access,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	AccessEnabled bool              `protobuf:"varint,6,opt,name=access_enabled,json=accessEnabled,proto3" json:"access_enabled,omitempty"`
+	Access map[string][]byte `protobuf:"bytes,5,rep,name=access,proto3" json:"access,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Whether access control is enabled.
+	AccessEnabled bool `protobuf:"varint,6,opt,name=access_enabled,json=accessEnabled,proto3" json:"access_enabled,omitempty"`
 	// The active feature level. A cluster at a lower feature level cannot restore this backup.
 	FeatureLevel  uint32 `protobuf:"varint,7,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -177,7 +183,8 @@ func (x *Records) GetRecords() [][]byte {
 type Restore struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The restore's id. 0 if no restore has begun.
-	Id         uint64   `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The namespaces that it has closed to clients.
 	Namespaces []string `protobuf:"bytes,2,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
 	// The namespaces that hold restored keys, or may hold them.
 	Staged []string `protobuf:"bytes,3,rep,name=staged,proto3" json:"staged,omitempty"`
@@ -312,9 +319,11 @@ func (x *GetCatalogRequest) GetOwnCopy() bool {
 }
 
 type GetCatalogResponse struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Catalog *Catalog               `protobuf:"bytes,1,opt,name=catalog,proto3" json:"catalog,omitempty"`
-	Map     *ShardMap              `protobuf:"bytes,2,opt,name=map,proto3" json:"map,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The settings of the cluster.
+	Catalog *Catalog `protobuf:"bytes,1,opt,name=catalog,proto3" json:"catalog,omitempty"`
+	// The shards to read.
+	Map *ShardMap `protobuf:"bytes,2,opt,name=map,proto3" json:"map,omitempty"`
 	// The shards that were created empty, together with their namespace. A new id here shows that a namespace was created
 	// again.
 	FirstGroups []uint64 `protobuf:"varint,3,rep,packed,name=first_groups,json=firstGroups,proto3" json:"first_groups,omitempty"`
@@ -403,7 +412,8 @@ func (x *GetCatalogResponse) GetNowMs() uint64 {
 
 type ReadShardRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// The shard's id.
+	Group uint64 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
 	// The percentage of its time that the node may spend on this call, 1..100. Default: 20.
 	LoadPercent uint32 `protobuf:"varint,2,opt,name=load_percent,json=loadPercent,proto3" json:"load_percent,omitempty"`
 	// If true, a replica that has no quorum sends what it has instead of refusing.
@@ -474,13 +484,16 @@ func (x *ReadShardRequest) GetGroupsRevision() uint64 {
 
 type ReadShardResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The first response has no `records`. It gives the shard, the log index, the shard's revision and time at that index,
-	// and the number of keys that follow.
-	Shard    *Shard `protobuf:"bytes,1,opt,name=shard,proto3" json:"shard,omitempty"`
-	Index    uint64 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
+	// In the first response, which has no `records`: the shard.
+	Shard *Shard `protobuf:"bytes,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	// In the first response: the log index at which the keys are read.
+	Index uint64 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
+	// In the first response: the shard's revision at `index`.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	StampMs  uint64 `protobuf:"varint,4,opt,name=stamp_ms,json=stampMs,proto3" json:"stamp_ms,omitempty"`
-	Keys     uint64 `protobuf:"varint,5,opt,name=keys,proto3" json:"keys,omitempty"`
+	// In the first response: the shard's time at `index`, in ms since 1970.
+	StampMs uint64 `protobuf:"varint,4,opt,name=stamp_ms,json=stampMs,proto3" json:"stamp_ms,omitempty"`
+	// In the first response: the number of keys that follow.
+	Keys uint64 `protobuf:"varint,5,opt,name=keys,proto3" json:"keys,omitempty"`
 	// The keys, in every response after the first.
 	Records *Records `protobuf:"bytes,6,opt,name=records,proto3" json:"records,omitempty"`
 	// In the first response: true if no quorum has confirmed this state, so acknowledged writes may be missing.
@@ -680,7 +693,8 @@ func (*RecordBackupResponse) Descriptor() ([]byte, []int) {
 type BeginRestoreRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A random id for this restore, other than 0. From now on, calls with the id of an earlier restore are refused.
-	Id         uint64   `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The namespaces to close.
 	Namespaces []string `protobuf:"bytes,2,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
 	// True if EndRestore will enable access control, in which case all nodes must require TLS.
 	AccessEnabled bool `protobuf:"varint,3,opt,name=access_enabled,json=accessEnabled,proto3" json:"access_enabled,omitempty"`
@@ -740,8 +754,9 @@ func (x *BeginRestoreRequest) GetAccessEnabled() bool {
 }
 
 type BeginRestoreResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Restore       *Restore               `protobuf:"bytes,1,opt,name=restore,proto3" json:"restore,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The restore that has begun.
+	Restore       *Restore `protobuf:"bytes,1,opt,name=restore,proto3" json:"restore,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -784,9 +799,11 @@ func (x *BeginRestoreResponse) GetRestore() *Restore {
 }
 
 type StageNamespaceRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Id        uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Namespace *Namespace             `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The id of the restore, from BeginRestoreRequest.
+	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The name and settings of the new namespace.
+	Namespace *Namespace `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The places at which the namespace is split into shards.
 	Cuts [][]byte `protobuf:"bytes,3,rep,name=cuts,proto3" json:"cuts,omitempty"`
 	// Optional: the memory that a replica of each shard is expected to take, so that the nodes fill up evenly.
@@ -918,8 +935,10 @@ func (x *StageNamespaceResponse) GetExplanation() string {
 
 type WriteRecordsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Group uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
+	// The id of the restore, from BeginRestoreRequest.
+	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The shard's id.
+	Group uint64 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
 	// The epoch that StageNamespace returned.
 	Epoch uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// At most 1000 records, of 1 MiB plus 64 KiB in total. Keys that have expired are left out.
@@ -1062,7 +1081,8 @@ func (x *WriteRecordsResponse) GetKeys() uint64 {
 
 type EndRestoreRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The id of the restore, from BeginRestoreRequest.
+	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	// The planner settings and the access table that replace the cluster's. Used only with Restore.whole_cluster or
 	// `replace_users`.
 	Catalog *Catalog `protobuf:"bytes,2,opt,name=catalog,proto3" json:"catalog,omitempty"`

@@ -34,7 +34,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN.
+// Serves `holdfast backup`, which makes these calls in the right order. Taking a backup needs the READ and MONITOR
+// permissions on all namespaces. Restoring one needs ADMIN.
 type BackupClient interface {
 	// Returns everything that a backup stores other than the keys and the groups of devices. You can call any node.
 	GetCatalog(ctx context.Context, in *GetCatalogRequest, opts ...grpc.CallOption) (*GetCatalogResponse, error)
@@ -161,7 +162,8 @@ func (c *backupClient) EndRestore(ctx context.Context, in *EndRestoreRequest, op
 // All implementations must embed UnimplementedBackupServer
 // for forward compatibility.
 //
-// Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN.
+// Serves `holdfast backup`, which makes these calls in the right order. Taking a backup needs the READ and MONITOR
+// permissions on all namespaces. Restoring one needs ADMIN.
 type BackupServer interface {
 	// Returns everything that a backup stores other than the keys and the groups of devices. You can call any node.
 	GetCatalog(context.Context, *GetCatalogRequest) (*GetCatalogResponse, error)

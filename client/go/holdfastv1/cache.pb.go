@@ -1,10 +1,6 @@
 // Reads, writes and watches of keys. The file is ordered from everyday use to internals, so you can stop reading at
 // "For the Python SDK and for nodes".
 //
-//   grpcurl -plaintext -d '{"key": {"key_text": "device/17/mode"}, "value_text": "eco", "put": {"ttl_ms": 60000}}' \
-//     127.0.0.1:7400 holdfast.v1.Cache/Put
-//   grpcurl -plaintext -d '{"key": {"key_text": "device/17/mode"}, "text": true}' 127.0.0.1:7400 holdfast.v1.Cache/Get
-//
 // Configure your channel with the addresses of all nodes and with service_config.json, which is next to this file and
 // contains the retry policy. Errors and read levels are defined in types.proto.
 
@@ -507,8 +503,9 @@ func (x *Get) GetOrLinearizable() bool {
 }
 
 type GetResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Which node answered, how fresh the answer is, and a session token.
+	Header *Header `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	// False if the key does not exist.
 	Found bool `protobuf:"varint,2,opt,name=found,proto3" json:"found,omitempty"`
 	// The key with its value, revision and TTL, if `found` is true.
@@ -653,7 +650,7 @@ func (x *PutRequest) GetRequestId() *RequestId {
 // Writes one key.
 type Put struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The new value, 0..1 MiB.
+	// The new value, 0..1 MiB. In JSON it is base64: to send text, set `value_text` beside `put` instead.
 	Value []byte `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
 	// The TTL in ms, from 10 to 315 360 000 000 (10 years). If absent or 0, the key never expires, even if its previous
 	// value had a TTL.
@@ -754,8 +751,9 @@ func (x *Put) GetCached() bool {
 }
 
 type PutResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Which node answered, how fresh the answer is, and a session token.
+	Header *Header `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	// The key's new revision.
 	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The previous value, if you set `return_previous` and the key existed.
@@ -1046,8 +1044,9 @@ func (x *Delete) GetKeptVersion() uint64 {
 }
 
 type DeleteResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Which node answered, how fresh the answer is, and a session token.
+	Header *Header `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	// The revision of this delete, in the last shard that it changed. 0 if nothing was deleted.
 	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The number of deleted keys.
@@ -1241,7 +1240,7 @@ type CompareAndSet struct {
 	// little-endian. This lets a reader tell the original value from a copy that was written later. The value must have
 	// at least 4 bytes.
 	EndsWithRevision bool `protobuf:"varint,4,opt,name=ends_with_revision,json=endsWithRevision,proto3" json:"ends_with_revision,omitempty"`
-	// Internal, from level 9: how much of a full shard's reserve the write of a device's document may use.
+	// Internal: how much of a full shard's reserve the write of a device's document may use. Needs feature level 9.
 	Reserve       CompareAndSet_Reserve `protobuf:"varint,5,opt,name=reserve,proto3,enum=holdfast.v1.CompareAndSet_Reserve" json:"reserve,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1313,8 +1312,9 @@ func (x *CompareAndSet) GetReserve() CompareAndSet_Reserve {
 }
 
 type CompareAndSetResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Which node answered, how fresh the answer is, and a session token.
+	Header *Header `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	// The key's new revision.
 	Revision      uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1533,8 +1533,9 @@ func (x *Increment) GetSettles() uint64 {
 }
 
 type IncrementResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Which node answered, how fresh the answer is, and a session token.
+	Header *Header `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	// The key's new revision.
 	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The value after the increment.
@@ -1707,8 +1708,9 @@ func (x *Touch) GetTtlMs() uint64 {
 }
 
 type TouchResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Which node answered, how fresh the answer is, and a session token.
+	Header *Header `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	// The shard's revision for this change, or 0 if the key does not exist and so nothing was renewed. Do not use it in a
 	// condition, because the key keeps its own revision.
 	Revision      uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -1763,8 +1765,9 @@ func (x *TouchResponse) GetRevision() uint64 {
 // A key with its value.
 type KeyValue struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// Empty if the request set `keys_only`.
+	// The key, which is base64 in JSON. Set `text` in the request to get `key_text` as well.
+	Key []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The value, which is base64 in JSON. Empty if the request set `keys_only`.
 	Value []byte `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	// The key's version: the revision of the write that stored this value. Use it for compare-and-set.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -2049,9 +2052,11 @@ func (x *LoadRequest) GetTicketMs() uint64 {
 
 // A value that Python has cached with tags, its own TTL or Python's types fails the call with WRONG_TYPE.
 type LoadResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	State  LoadResponse_State     `protobuf:"varint,2,opt,name=state,proto3,enum=holdfast.v1.LoadResponse_State" json:"state,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Which node answered, how fresh the answer is, and a session token.
+	Header *Header `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// What the caller should do next.
+	State LoadResponse_State `protobuf:"varint,2,opt,name=state,proto3,enum=holdfast.v1.LoadResponse_State" json:"state,omitempty"`
 	// Set with VALUE.
 	Value []byte `protobuf:"bytes,3,opt,name=value,proto3,oneof" json:"value,omitempty"`
 	// `value` as text, if you set `text`. Absent if the value is not valid UTF-8.
@@ -2688,9 +2693,11 @@ func (x *KeyRange) GetPlaces() *Places {
 }
 
 type ScanResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Page          *ScanPage              `protobuf:"bytes,2,opt,name=page,proto3" json:"page,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Which node answered, how fresh the answer is, and a session token.
+	Header *Header `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// The keys, and where to continue.
+	Page          *ScanPage `protobuf:"bytes,2,opt,name=page,proto3" json:"page,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2742,7 +2749,8 @@ func (x *ScanResponse) GetPage() *ScanPage {
 // One page of a scan. Each page is consistent in itself, but successive pages do not form a snapshot.
 type ScanPage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Items []*KeyValue            `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
+	// The keys with their values, in the order of Scan.
+	Items []*KeyValue `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
 	// Send this as Scan.from to read the next page. Empty if this is the last page.
 	Next []byte `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
 	// Internal: the result of Scan.device_search.
@@ -3173,10 +3181,12 @@ type isPutRow_Name interface {
 }
 
 type PutRow_Key struct {
+	// The key, 1..1024 bytes. In JSON it is base64.
 	Key []byte `protobuf:"bytes,1,opt,name=key,proto3,oneof"`
 }
 
 type PutRow_KeyText struct {
+	// The key as UTF-8 text. Use it instead of `key`.
 	KeyText string `protobuf:"bytes,2,opt,name=key_text,json=keyText,proto3,oneof"`
 }
 
@@ -3282,13 +3292,17 @@ type Result struct {
 	Many *ManyResults `protobuf:"bytes,13,opt,name=many,proto3" json:"many,omitempty"`
 	// Internal: the result of a Take.
 	Changes *ChangePage `protobuf:"bytes,14,opt,name=changes,proto3" json:"changes,omitempty"`
-	// The results of the operations with these names.
-	GetDevice    *DevicesGetResponse    `protobuf:"bytes,15,opt,name=get_device,json=getDevice,proto3" json:"get_device,omitempty"`
+	// The result of Operation.get_device.
+	GetDevice *DevicesGetResponse `protobuf:"bytes,15,opt,name=get_device,json=getDevice,proto3" json:"get_device,omitempty"`
+	// The result of Operation.update_device.
 	UpdateDevice *DevicesUpdateResponse `protobuf:"bytes,16,opt,name=update_device,json=updateDevice,proto3" json:"update_device,omitempty"`
+	// The result of Operation.delete_device.
 	DeleteDevice *DevicesDeleteResponse `protobuf:"bytes,17,opt,name=delete_device,json=deleteDevice,proto3" json:"delete_device,omitempty"`
-	SyncDevice   *DevicesSyncResponse   `protobuf:"bytes,18,opt,name=sync_device,json=syncDevice,proto3" json:"sync_device,omitempty"`
+	// The result of Operation.sync_device.
+	SyncDevice *DevicesSyncResponse `protobuf:"bytes,18,opt,name=sync_device,json=syncDevice,proto3" json:"sync_device,omitempty"`
+	// The result of Operation.import_device.
 	ImportDevice *DevicesImportResponse `protobuf:"bytes,19,opt,name=import_device,json=importDevice,proto3" json:"import_device,omitempty"`
-	// Internal.
+	// Internal: the result of Operation.step_device.
 	StepDevice    *DeviceStepResult `protobuf:"bytes,20,opt,name=step_device,json=stepDevice,proto3" json:"step_device,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3614,7 +3628,8 @@ func (x *Txn) GetOtherwise() []*TxnOperation {
 // A condition on one key.
 type Compare struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The key, 1..1024 bytes. In JSON it is base64.
+	Key []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// Types that are valid to be assigned to Test:
 	//
 	//	*Compare_Revision
@@ -3707,7 +3722,8 @@ func (*Compare_Exists) isCompare_Test() {}
 // One step of a transaction.
 type TxnOperation struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The key, 1..1024 bytes. In JSON it is base64.
+	Key []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// Types that are valid to be assigned to Kind:
 	//
 	//	*TxnOperation_Get
@@ -3819,6 +3835,7 @@ type TxnOperation_Get struct {
 }
 
 type TxnOperation_Put struct {
+	// Writes the key.
 	Put *Put `protobuf:"bytes,3,opt,name=put,proto3,oneof"`
 }
 
@@ -3828,10 +3845,12 @@ type TxnOperation_Delete struct {
 }
 
 type TxnOperation_Increment struct {
+	// Adds to the key's number.
 	Increment *Increment `protobuf:"bytes,5,opt,name=increment,proto3,oneof"`
 }
 
 type TxnOperation_Touch struct {
+	// Changes the key's TTL.
 	Touch *Touch `protobuf:"bytes,6,opt,name=touch,proto3,oneof"`
 }
 
@@ -4014,10 +4033,12 @@ type isCompareText_Name interface {
 }
 
 type CompareText_Key struct {
+	// The key, 1..1024 bytes. In JSON it is base64.
 	Key []byte `protobuf:"bytes,1,opt,name=key,proto3,oneof"`
 }
 
 type CompareText_KeyText struct {
+	// The key as UTF-8 text. Use it instead of `key`.
 	KeyText string `protobuf:"bytes,4,opt,name=key_text,json=keyText,proto3,oneof"`
 }
 
@@ -4188,10 +4209,12 @@ type isTxnOperationText_Name interface {
 }
 
 type TxnOperationText_Key struct {
+	// The key, 1..1024 bytes. In JSON it is base64.
 	Key []byte `protobuf:"bytes,1,opt,name=key,proto3,oneof"`
 }
 
 type TxnOperationText_KeyText struct {
+	// The key as UTF-8 text. Use it instead of `key`.
 	KeyText string `protobuf:"bytes,7,opt,name=key_text,json=keyText,proto3,oneof"`
 }
 
@@ -4204,22 +4227,27 @@ type isTxnOperationText_Kind interface {
 }
 
 type TxnOperationText_Get struct {
+	// Reads the key, and sees the changes made by earlier steps. Leave the fields of Get unset.
 	Get *Get `protobuf:"bytes,2,opt,name=get,proto3,oneof"`
 }
 
 type TxnOperationText_Put struct {
+	// Writes the key.
 	Put *Put `protobuf:"bytes,3,opt,name=put,proto3,oneof"`
 }
 
 type TxnOperationText_Delete struct {
+	// Deletes the key. Ranges are not allowed in a transaction.
 	Delete *Delete `protobuf:"bytes,4,opt,name=delete,proto3,oneof"`
 }
 
 type TxnOperationText_Increment struct {
+	// Adds to the key's number.
 	Increment *Increment `protobuf:"bytes,5,opt,name=increment,proto3,oneof"`
 }
 
 type TxnOperationText_Touch struct {
+	// Changes the key's TTL.
 	Touch *Touch `protobuf:"bytes,6,opt,name=touch,proto3,oneof"`
 }
 
@@ -4234,9 +4262,11 @@ func (*TxnOperationText_Increment) isTxnOperationText_Kind() {}
 func (*TxnOperationText_Touch) isTxnOperationText_Kind() {}
 
 type TxnResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Result        *TxnResult             `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Which node answered, how fresh the answer is, and a session token.
+	Header *Header `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// Which branch ran, and the results of its steps.
+	Result        *TxnResult `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4609,8 +4639,10 @@ func (x *WatchPrefixResponse) GetProvenMs() uint64 {
 // One change of one key.
 type Event struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Kind  Event_Kind             `protobuf:"varint,1,opt,name=kind,proto3,enum=holdfast.v1.Event_Kind" json:"kind,omitempty"`
-	Key   []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// What happened to the key.
+	Kind Event_Kind `protobuf:"varint,1,opt,name=kind,proto3,enum=holdfast.v1.Event_Kind" json:"kind,omitempty"`
+	// The key, which is base64 in JSON. See `key_text`.
+	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	// The value, for PUT and SNAPSHOT events. Absent with `keys_only`.
 	Value []byte `protobuf:"bytes,3,opt,name=value,proto3,oneof" json:"value,omitempty"`
 	// The revision of the change. For a SNAPSHOT event, the revision of the write that stored the value.
@@ -4926,6 +4958,7 @@ func (x *HistoryResponse) GetOldestRevision() uint64 {
 	return 0
 }
 
+// One entry of a key's history.
 type KeyChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The change, including the previous value.
@@ -5203,7 +5236,7 @@ type StreamRequest struct {
 	ForConsumers bool `protobuf:"varint,11,opt,name=for_consumers,json=forConsumers,proto3" json:"for_consumers,omitempty"`
 	// Trace contexts for the operations that you are tracing. The node uses only the first 128. See Welcome.takes_traces.
 	Traces []*OperationTrace `protobuf:"bytes,12,rep,name=traces,proto3" json:"traces,omitempty"`
-	// Internal, with `forwarded_for`: the version of the access table that the forwarding node checked against, and the
+	// Internal: with `forwarded_for`, the version of the access table that the forwarding node checked against, and the
 	// keys of the caller's certificate. Ignored unless a node sends it.
 	ForwardedWith string `protobuf:"bytes,13,opt,name=forwarded_with,json=forwardedWith,proto3" json:"forwarded_with,omitempty"`
 	// In a session, asks the node to forward the operations to their shards instead of answering NOT_LEADER or
@@ -5460,7 +5493,7 @@ type Operation struct {
 	//	*Operation_MirrorStep
 	//	*Operation_StepDevice
 	Kind isOperation_Kind `protobuf_oneof:"kind"`
-	// Internal, with the compare_and_set or delete that a leader has computed from a device's call.
+	// Internal: sent with the compare_and_set or delete that a leader has computed from a device's call.
 	Answer        *DeviceAnswer `protobuf:"bytes,31,opt,name=answer,proto3" json:"answer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5735,83 +5768,100 @@ type isOperation_Kind interface {
 }
 
 type Operation_Get struct {
+	// Reads the key.
 	Get *Get `protobuf:"bytes,8,opt,name=get,proto3,oneof"`
 }
 
 type Operation_Put struct {
+	// Writes the key.
 	Put *Put `protobuf:"bytes,9,opt,name=put,proto3,oneof"`
 }
 
 type Operation_Delete struct {
+	// Deletes the key, or a range.
 	Delete *Delete `protobuf:"bytes,10,opt,name=delete,proto3,oneof"`
 }
 
 type Operation_CompareAndSet struct {
+	// Writes the key if it still has a revision.
 	CompareAndSet *CompareAndSet `protobuf:"bytes,11,opt,name=compare_and_set,json=compareAndSet,proto3,oneof"`
 }
 
 type Operation_Increment struct {
+	// Adds to the key's number.
 	Increment *Increment `protobuf:"bytes,12,opt,name=increment,proto3,oneof"`
 }
 
 type Operation_Touch struct {
+	// Changes the key's TTL.
 	Touch *Touch `protobuf:"bytes,13,opt,name=touch,proto3,oneof"`
 }
 
 type Operation_Scan struct {
+	// Reads a page of keys.
 	Scan *Scan `protobuf:"bytes,14,opt,name=scan,proto3,oneof"`
 }
 
 type Operation_Txn struct {
+	// Runs a transaction.
 	Txn *Txn `protobuf:"bytes,15,opt,name=txn,proto3,oneof"`
 }
 
 type Operation_GetMany struct {
-	// `get_many` and `put_many` are allowed only in a session, and not with `forward`.
+	// Reads many keys of one shard. Allowed only in a session, and not with `forward`.
 	GetMany *GetMany `protobuf:"bytes,16,opt,name=get_many,json=getMany,proto3,oneof"`
 }
 
 type Operation_PutMany struct {
+	// Writes many keys of one shard. Allowed only in a session, and not with `forward`.
 	PutMany *PutMany `protobuf:"bytes,17,opt,name=put_many,json=putMany,proto3,oneof"`
 }
 
 type Operation_GetDevice struct {
-	// The calls of Devices with these names, with the same permissions. Leave out `key`. The namespace and the session
-	// token are those of the frame. In a session, a write with `not_after_ms` counts once, like a put. A retry keeps
-	// its sequence, and sets `waited_ms`. Without `not_after_ms`, a write needs `request_id` and a delete `created_ms`.
+	// Calls Devices.Get, with the same permissions. Leave out `key`. The namespace and the session token are those of
+	// the frame.
 	GetDevice *DevicesGetRequest `protobuf:"bytes,25,opt,name=get_device,json=getDevice,proto3,oneof"`
 }
 
 type Operation_UpdateDevice struct {
+	// Calls Devices.Update, as `get_device` calls Get. In a session, a write with `not_after_ms` counts once, like a
+	// put. A retry keeps its sequence, and sets `waited_ms`. Without `not_after_ms`, a write needs `request_id` and a
+	// delete `created_ms`.
 	UpdateDevice *DevicesUpdateRequest `protobuf:"bytes,26,opt,name=update_device,json=updateDevice,proto3,oneof"`
 }
 
 type Operation_DeleteDevice struct {
+	// Calls Devices.Delete. See `update_device`.
 	DeleteDevice *DevicesDeleteRequest `protobuf:"bytes,27,opt,name=delete_device,json=deleteDevice,proto3,oneof"`
 }
 
 type Operation_SyncDevice struct {
+	// Calls Devices.Sync. See `update_device`.
 	SyncDevice *DevicesSyncRequest `protobuf:"bytes,28,opt,name=sync_device,json=syncDevice,proto3,oneof"`
 }
 
 type Operation_ImportDevice struct {
+	// Calls Devices.Import. See `update_device`.
 	ImportDevice *DevicesImportRequest `protobuf:"bytes,29,opt,name=import_device,json=importDevice,proto3,oneof"`
 }
 
 type Operation_Take struct {
-	// Internal: only nodes send `take`, `confirm`, `mirror_step` and `step_device`.
+	// Internal: a node's part of Changes.Take.
 	Take *Take `protobuf:"bytes,18,opt,name=take,proto3,oneof"`
 }
 
 type Operation_Confirm struct {
+	// Internal: a node's part of Changes.Confirm.
 	Confirm *Confirm `protobuf:"bytes,19,opt,name=confirm,proto3,oneof"`
 }
 
 type Operation_MirrorStep struct {
+	// Internal: a node's part of a call of Mirrors.
 	MirrorStep *MirrorStep `protobuf:"bytes,24,opt,name=mirror_step,json=mirrorStep,proto3,oneof"`
 }
 
 type Operation_StepDevice struct {
+	// Internal: a node's part of Rollouts.Step.
 	StepDevice *DeviceStep `protobuf:"bytes,30,opt,name=step_device,json=stepDevice,proto3,oneof"`
 }
 
@@ -6139,10 +6189,13 @@ func (x *GetMany) GetGet() *Get {
 // not allowed: a write that was sent as a Put and may have taken effect must be retried as a Put.
 type PutMany struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// These lists have the same meaning and bounds as the corresponding fields of Operation and Put.
-	Keys       [][]byte `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
-	Values     [][]byte `protobuf:"bytes,2,rep,name=values,proto3" json:"values,omitempty"`
-	Sequences  []uint64 `protobuf:"varint,3,rep,packed,name=sequences,proto3" json:"sequences,omitempty"`
+	// The keys, 1..1024 bytes each.
+	Keys [][]byte `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	// The values, 0..1 MiB each.
+	Values [][]byte `protobuf:"bytes,2,rep,name=values,proto3" json:"values,omitempty"`
+	// As Operation.sequence, for each row.
+	Sequences []uint64 `protobuf:"varint,3,rep,packed,name=sequences,proto3" json:"sequences,omitempty"`
+	// As Operation.not_after_ms, for each row.
 	NotAfterMs []uint64 `protobuf:"varint,4,rep,packed,name=not_after_ms,json=notAfterMs,proto3" json:"not_after_ms,omitempty"`
 	// The TTL of each key in ms. Leave the list empty if no key expires.
 	TtlMs         []uint64 `protobuf:"varint,5,rep,packed,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
@@ -6295,7 +6348,7 @@ type StreamResponse struct {
 	Pong bool `protobuf:"varint,4,opt,name=pong,proto3" json:"pong,omitempty"`
 	// Sent with an unprompted `pong` when Welcome.stored has changed.
 	Stored *StoredPrefixes `protobuf:"bytes,5,opt,name=stored,proto3" json:"stored,omitempty"`
-	// Internal, and sent only to other nodes: this node's monotonic clock.
+	// Internal: this node's monotonic clock, sent only to other nodes.
 	ClockMs uint64 `protobuf:"varint,6,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
 	// Sent with an unprompted `pong` while a rate limit holds up a namespace that you have used. Results may then take
 	// another 0.75 s, which a cache must not mistake for an outage.
@@ -6687,8 +6740,9 @@ func (x *StoredPrefixes) GetPrefixes() []*StoredPrefix {
 }
 
 type StoredPrefix struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace of the prefix.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// If empty, all keys of the namespace are stored.
 	Prefix        []byte `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -6741,8 +6795,9 @@ func (x *StoredPrefix) GetPrefix() []byte {
 
 // Results that were all produced from the same state of one replica.
 type Answers struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Results []*Result              `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One result for each answered operation, in any order.
+	Results []*Result `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
 	// What these results have shown you: merge this entry into your session token. Absent if every result is an error
 	// that does not depend on the replica's state.
 	Token *TokenEntry `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
@@ -6957,7 +7012,8 @@ type Change struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// PUT, DELETED, EXPIRED or EVICTED. A touch is reported as a PUT.
 	Kind Event_Kind `protobuf:"varint,1,opt,name=kind,proto3,enum=holdfast.v1.Event_Kind" json:"kind,omitempty"`
-	Key  []byte     `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// The key, which is base64 in JSON. See `key_text`.
+	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	// The value of a PUT. EXPIRED and EVICTED also have it if the consumer had not yet confirmed the last write.
 	Value []byte `protobuf:"bytes,3,opt,name=value,proto3,oneof" json:"value,omitempty"`
 	// The revision of the change. Compare revisions only between changes of the same key.
@@ -6965,7 +7021,8 @@ type Change struct {
 	// The remaining TTL in ms. 0 if the key never expires.
 	TtlMs uint64 `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	// The key as text. See KeyValue.key_text.
-	KeyText   *string `protobuf:"bytes,6,opt,name=key_text,json=keyText,proto3,oneof" json:"key_text,omitempty"`
+	KeyText *string `protobuf:"bytes,6,opt,name=key_text,json=keyText,proto3,oneof" json:"key_text,omitempty"`
+	// The value as text. See KeyValue.value_text.
 	ValueText *string `protobuf:"bytes,7,opt,name=value_text,json=valueText,proto3,oneof" json:"value_text,omitempty"`
 	// In a Take with `refused`, the reason that the consumer gave for refusing this change.
 	Refusal string `protobuf:"bytes,8,opt,name=refusal,proto3" json:"refusal,omitempty"`
@@ -7144,7 +7201,8 @@ func (x *Change) GetChangedAt() uint64 {
 // A key whose change a consumer could not apply.
 type RefusedKey struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The key of the change.
+	Key []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// A human-readable reason, visible to anyone who may read or write the key. Required, and truncated to 200 bytes.
 	// Start it with "not yet: " if you will retry the change soon: Changes.Wait then keeps waiting.
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -7207,8 +7265,9 @@ func (x *RefusedKey) GetKeyText() string {
 
 // A mirror's replication progress in one range.
 type MirrorRange struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Places *Places                `protobuf:"bytes,1,opt,name=places,proto3" json:"places,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The range.
+	Places *Places `protobuf:"bytes,1,opt,name=places,proto3" json:"places,omitempty"`
 	// False until the initial copy of the range is complete. Until then, the times are 0.
 	IsCopied bool `protobuf:"varint,2,opt,name=is_copied,json=isCopied,proto3" json:"is_copied,omitempty"`
 	// The mirror has every change that the source acknowledged before this time, in ms since 1970 by the source's clock.
@@ -7317,9 +7376,11 @@ func (x *MirrorRange) GetHasUnstoredRemovals() bool {
 
 // A range of places at one revision of its shard.
 type RangeRevision struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Places        *Places                `protobuf:"bytes,1,opt,name=places,proto3" json:"places,omitempty"`
-	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The range.
+	Places *Places `protobuf:"bytes,1,opt,name=places,proto3" json:"places,omitempty"`
+	// The revision of its shard.
+	Revision      uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7523,14 +7584,17 @@ type isWatchRequest_Act interface {
 }
 
 type WatchRequest_Start struct {
+	// Starts the watch.
 	Start *WatchStart `protobuf:"bytes,2,opt,name=start,proto3,oneof"`
 }
 
 type WatchRequest_Cancel struct {
+	// Ends the watch.
 	Cancel *WatchCancel `protobuf:"bytes,3,opt,name=cancel,proto3,oneof"`
 }
 
 type WatchRequest_Probe struct {
+	// Asks how fresh all watches of the stream are.
 	Probe *WatchProbe `protobuf:"bytes,5,opt,name=probe,proto3,oneof"`
 }
 
@@ -7692,7 +7756,8 @@ func (x *WatchStart) GetNeedsMajority() bool {
 // A position in a shard's changes.
 type WatchPoint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// The shard's id.
+	Group uint64 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
 	// The last revision that was seen.
 	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The cluster that issued this point, or empty if it is not known. A point from another cluster fails with COMPACTED,
@@ -7849,7 +7914,8 @@ func (x *WatchProbe) GetId() uint64 {
 // A message from the node on Watch.Watch.
 type WatchResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Watch uint64                 `protobuf:"varint,1,opt,name=watch,proto3" json:"watch,omitempty"`
+	// The WatchRequest.watch that this response belongs to.
+	Watch uint64 `protobuf:"varint,1,opt,name=watch,proto3" json:"watch,omitempty"`
 	// The events. The events of one revision are never split across responses.
 	Events []*Event `protobuf:"bytes,2,rep,name=events,proto3" json:"events,omitempty"`
 	// Everything up to this point has been sent, so you can resume from here. While no key changes, the node also sends
@@ -7870,8 +7936,9 @@ type WatchResponse struct {
 	// The id of the probe that this response answers, or 0. Earlier responses contain every change that was acknowledged
 	// more than `age_ms` before the client sent that probe.
 	Probe uint64 `protobuf:"varint,9,opt,name=probe,proto3" json:"probe,omitempty"`
+	// With `probe`: an upper bound on the age of the watch's data, in ms.
 	AgeMs uint64 `protobuf:"varint,10,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
-	// Internal, sent to nodes in a message of its own: later responses need at least this version of the access table.
+	// Internal: later responses need at least this version of the access table. Sent to nodes, in a message of its own.
 	AccessVersion uint64 `protobuf:"varint,11,opt,name=access_version,json=accessVersion,proto3" json:"access_version,omitempty"`
 	// With `with_token`, in responses that have `events`, `started` or `caught_up`: the state of the replica, which is at
 	// least as new as this response. Absent with `cancelled`.
@@ -7994,15 +8061,17 @@ func (x *WatchResponse) GetToken() *TokenEntry {
 	return nil
 }
 
-// Reads a page of a consumer's queue in one shard. Between nodes; clients call Changes.Take.
+// Internal: reads a page of a consumer's queue in one shard. Clients call Changes.Take.
 type Take struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Consumer.id.
-	Consumer uint64  `protobuf:"varint,1,opt,name=consumer,proto3" json:"consumer,omitempty"`
-	Places   *Places `protobuf:"bytes,2,opt,name=places,proto3" json:"places,omitempty"`
+	Consumer uint64 `protobuf:"varint,1,opt,name=consumer,proto3" json:"consumer,omitempty"`
+	// The range to read.
+	Places *Places `protobuf:"bytes,2,opt,name=places,proto3" json:"places,omitempty"`
 	// As in ChangesTakeRequest.
-	Limit   uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
-	Refused bool   `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`
+	Limit uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	// As in ChangesTakeRequest.
+	Refused bool `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`
 	// The shard answers BUSY until it has reached this Consumer.copy_number.
 	CopyNumber uint64 `protobuf:"varint,5,opt,name=copy_number,json=copyNumber,proto3" json:"copy_number,omitempty"`
 	// As in ChangesTakeRequest.
@@ -8111,15 +8180,20 @@ func (x *Take) GetPeek() bool {
 	return false
 }
 
-// All changes that a shard had queued for these places at this revision. The fields and their numbers match
+// Internal: all changes that a shard had queued for these places at this revision. The fields and their numbers match
 // ChangesTakeResponse, so a node can build that response from these bytes.
 type ChangePage struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Changes       []*Change              `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
-	Places        *Places                `protobuf:"bytes,2,opt,name=places,proto3" json:"places,omitempty"`
-	IsCopy        bool                   `protobuf:"varint,3,opt,name=is_copy,json=isCopy,proto3" json:"is_copy,omitempty"`
-	Revision      uint64                 `protobuf:"varint,15,opt,name=revision,proto3" json:"revision,omitempty"`
-	Middle        []byte                 `protobuf:"bytes,16,opt,name=middle,proto3" json:"middle,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in ChangesTakeResponse.
+	Changes []*Change `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
+	// The range that the page covers.
+	Places *Places `protobuf:"bytes,2,opt,name=places,proto3" json:"places,omitempty"`
+	// As in ChangesTakeResponse.
+	IsCopy bool `protobuf:"varint,3,opt,name=is_copy,json=isCopy,proto3" json:"is_copy,omitempty"`
+	// The shard's revision when the page was read.
+	Revision uint64 `protobuf:"varint,15,opt,name=revision,proto3" json:"revision,omitempty"`
+	// In a copy: the place in the middle of the keys that are left.
+	Middle        []byte `protobuf:"bytes,16,opt,name=middle,proto3" json:"middle,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8189,14 +8263,16 @@ func (x *ChangePage) GetMiddle() []byte {
 	return nil
 }
 
-// Removes the changes of a ChangePage from the queue in one shard. Between nodes; clients call Changes.Confirm. The
-// result is that of a paged Delete.
+// Internal: removes the changes of a ChangePage from the queue in one shard. Clients call Changes.Confirm. The result
+// is that of a paged Delete.
 type Confirm struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Consumer uint64                 `protobuf:"varint,1,opt,name=consumer,proto3" json:"consumer,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Consumer.id.
+	Consumer uint64 `protobuf:"varint,1,opt,name=consumer,proto3" json:"consumer,omitempty"`
 	// As in ChangePage.
-	Places   *Places `protobuf:"bytes,2,opt,name=places,proto3" json:"places,omitempty"`
-	Revision uint64  `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	Places *Places `protobuf:"bytes,2,opt,name=places,proto3" json:"places,omitempty"`
+	// As in ChangePage.
+	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// As in its Take.
 	Refused bool `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`
 	// As in ChangesConfirmRequest.
@@ -8298,20 +8374,26 @@ func (x *Confirm) GetLeaseMs() uint32 {
 	return 0
 }
 
-// A write to the places of one shard that is part of a mirror. Between nodes; clients call Mirrors. Result.value is a
+// Internal: a write to the places of one shard that is part of a mirror. Clients call Mirrors. Result.value is a
 // MirrorStepResult.
 type MirrorStep struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Action MirrorStep_Action      `protobuf:"varint,1,opt,name=action,proto3,enum=holdfast.v1.MirrorStep_Action" json:"action,omitempty"`
-	Places *Places                `protobuf:"bytes,2,opt,name=places,proto3" json:"places,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What to do.
+	Action MirrorStep_Action `protobuf:"varint,1,opt,name=action,proto3,enum=holdfast.v1.MirrorStep_Action" json:"action,omitempty"`
+	// The range that the step concerns.
+	Places *Places `protobuf:"bytes,2,opt,name=places,proto3" json:"places,omitempty"`
 	// The caller's view of the namespace's mirror settings. A shard with different settings answers BUSY.
 	Mirror *Mirror `protobuf:"bytes,3,opt,name=mirror,proto3" json:"mirror,omitempty"`
 	// As in MirrorsApplyRequest and its page.
-	Changes       []*Change `protobuf:"bytes,4,rep,name=changes,proto3" json:"changes,omitempty"`
-	IsCopy        bool      `protobuf:"varint,5,opt,name=is_copy,json=isCopy,proto3" json:"is_copy,omitempty"`
-	Revision      uint64    `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
-	CompleteMs    uint64    `protobuf:"varint,7,opt,name=complete_ms,json=completeMs,proto3" json:"complete_ms,omitempty"`
-	AskedMs       uint64    `protobuf:"varint,8,opt,name=asked_ms,json=askedMs,proto3" json:"asked_ms,omitempty"`
+	Changes []*Change `protobuf:"bytes,4,rep,name=changes,proto3" json:"changes,omitempty"`
+	// As in the page of MirrorsApplyRequest.
+	IsCopy bool `protobuf:"varint,5,opt,name=is_copy,json=isCopy,proto3" json:"is_copy,omitempty"`
+	// The source's revision of the page, or the revision for ACTION_RENUMBER.
+	Revision uint64 `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
+	// As in the page of MirrorsApplyRequest.
+	CompleteMs uint64 `protobuf:"varint,7,opt,name=complete_ms,json=completeMs,proto3" json:"complete_ms,omitempty"`
+	// As in MirrorsApplyRequest.
+	AskedMs       uint64 `protobuf:"varint,8,opt,name=asked_ms,json=askedMs,proto3" json:"asked_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8402,19 +8484,23 @@ func (x *MirrorStep) GetAskedMs() uint64 {
 	return 0
 }
 
+// Internal: the result of a MirrorStep.
 type MirrorStepResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The step stopped before this place. Empty if the step is complete.
 	Next []byte `protobuf:"bytes,1,opt,name=next,proto3" json:"next,omitempty"`
 	// As in MirrorsApplyResponse.
-	ClockMs     uint64 `protobuf:"varint,2,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
+	ClockMs uint64 `protobuf:"varint,2,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
+	// As in MirrorsApplyResponse.
 	Overwritten uint64 `protobuf:"varint,3,opt,name=overwritten,proto3" json:"overwritten,omitempty"`
-	Deleted     uint64 `protobuf:"varint,4,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// As in MirrorsApplyResponse.
+	Deleted uint64 `protobuf:"varint,4,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// The `key` of each change holds its place.
 	Replaced []*Change `protobuf:"bytes,5,rep,name=replaced,proto3" json:"replaced,omitempty"`
-	// Without an action: the state of the places, and the highest revision that the shard has or has seen in a page.
-	Range         *MirrorRange `protobuf:"bytes,6,opt,name=range,proto3" json:"range,omitempty"`
-	Revision      uint64       `protobuf:"varint,7,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Without an action: the state of the places.
+	Range *MirrorRange `protobuf:"bytes,6,opt,name=range,proto3" json:"range,omitempty"`
+	// Without an action: the highest revision that the shard has, or has seen in a page.
+	Revision      uint64 `protobuf:"varint,7,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

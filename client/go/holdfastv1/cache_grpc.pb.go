@@ -1,10 +1,6 @@
 // Reads, writes and watches of keys. The file is ordered from everyday use to internals, so you can stop reading at
 // "For the Python SDK and for nodes".
 //
-//   grpcurl -plaintext -d '{"key": {"key_text": "device/17/mode"}, "value_text": "eco", "put": {"ttl_ms": 60000}}' \
-//     127.0.0.1:7400 holdfast.v1.Cache/Put
-//   grpcurl -plaintext -d '{"key": {"key_text": "device/17/mode"}, "text": true}' 127.0.0.1:7400 holdfast.v1.Cache/Get
-//
 // Configure your channel with the addresses of all nodes and with service_config.json, which is next to this file and
 // contains the retry policy. Errors and read levels are defined in types.proto.
 
@@ -61,10 +57,14 @@ const (
 //     sets a different namespace is refused.
 //   - `authorization`: "Bearer " followed by an API token, if access control is enabled.
 type CacheClient interface {
-	// Reads one key. If the key does not exist, the call succeeds and `found` is false.
+	// Reads one key. If the key does not exist, the call succeeds and `found` is false. For example:
+	//
+	//   {"key": {"key_text": "device/17/mode"}, "text": true}
 	Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*GetResponse, error)
 	// Writes one key, with an optional TTL (time to live) and an optional condition. If the condition does not hold, the
-	// call fails with CONDITION_FAILED.
+	// call fails with CONDITION_FAILED. For example:
+	//
+	//   {"key": {"key_text": "device/17/mode"}, "value_text": "eco", "put": {"ttl_ms": 60000}}
 	Put(ctx context.Context, in *PutRequest, opts ...grpc.CallOption) (*PutResponse, error)
 	// Deletes one key, all keys with a prefix, or a range of keys. If nothing matches, the call succeeds and `deleted` is
 	// 0. To empty a namespace, set `all_keys`.
@@ -292,10 +292,14 @@ type Cache_StreamClient = grpc.BidiStreamingClient[StreamRequest, StreamResponse
 //     sets a different namespace is refused.
 //   - `authorization`: "Bearer " followed by an API token, if access control is enabled.
 type CacheServer interface {
-	// Reads one key. If the key does not exist, the call succeeds and `found` is false.
+	// Reads one key. If the key does not exist, the call succeeds and `found` is false. For example:
+	//
+	//   {"key": {"key_text": "device/17/mode"}, "text": true}
 	Get(context.Context, *GetRequest) (*GetResponse, error)
 	// Writes one key, with an optional TTL (time to live) and an optional condition. If the condition does not hold, the
-	// call fails with CONDITION_FAILED.
+	// call fails with CONDITION_FAILED. For example:
+	//
+	//   {"key": {"key_text": "device/17/mode"}, "value_text": "eco", "put": {"ttl_ms": 60000}}
 	Put(context.Context, *PutRequest) (*PutResponse, error)
 	// Deletes one key, all keys with a prefix, or a range of keys. If nothing matches, the call succeeds and `deleted` is
 	// 0. To empty a namespace, set `all_keys`.
@@ -780,8 +784,8 @@ type WatchClient interface {
 	//   your permission is revoked.
 	// - FAILED_PRECONDITION (READ_ONLY): the namespace has handed over to a successor, which the message names.
 	WatchPrefix(ctx context.Context, in *WatchPrefixRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchPrefixResponse], error)
-	// Multiplexes many watches on one stream, for the Python SDK and for nodes. Each watch covers one shard on the node
-	// that you call. Other clients should use WatchPrefix.
+	// Internal: the Python SDK and nodes multiplex many watches on this stream. Each watch covers one shard on the node
+	// that they call. Other clients use WatchPrefix.
 	Watch(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WatchRequest, WatchResponse], error)
 }
 
@@ -845,8 +849,8 @@ type WatchServer interface {
 	//   your permission is revoked.
 	// - FAILED_PRECONDITION (READ_ONLY): the namespace has handed over to a successor, which the message names.
 	WatchPrefix(*WatchPrefixRequest, grpc.ServerStreamingServer[WatchPrefixResponse]) error
-	// Multiplexes many watches on one stream, for the Python SDK and for nodes. Each watch covers one shard on the node
-	// that you call. Other clients should use WatchPrefix.
+	// Internal: the Python SDK and nodes multiplex many watches on this stream. Each watch covers one shard on the node
+	// that they call. Other clients use WatchPrefix.
 	Watch(grpc.BidiStreamingServer[WatchRequest, WatchResponse]) error
 	mustEmbedUnimplementedWatchServer()
 }

@@ -526,7 +526,8 @@ type ChangesWaitRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Key       []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// The key that you have written.
+	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	// The revision of the write to wait for. Without it, the call flushes the key: it waits for the latest change that
 	// was acknowledged since the consumer was created. Success then says nothing about an older write.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`

@@ -82,7 +82,8 @@ type ShardStatus_State int32
 
 const (
 	ShardStatus_STATE_UNSPECIFIED ShardStatus_State = 0
-	ShardStatus_STATE_HEALTHY     ShardStatus_State = 1
+	// The shard is serving with all its replicas.
+	ShardStatus_STATE_HEALTHY ShardStatus_State = 1
 	// The shard is serving, but a replica does not answer, has stopped, is far behind, is on a full disk, or is
 	// missing.
 	ShardStatus_STATE_DEGRADED ShardStatus_State = 2
@@ -253,8 +254,9 @@ func (x *GetStatusRequest) GetGroup() uint64 {
 }
 
 type GetStatusResponse struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the cluster.
+	ClusterId string `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// The answering node.
 	Node uint32 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
 	// When the node asked the other nodes, in ms since 1970 by its clock. Responses with the same time have the same
@@ -274,21 +276,24 @@ type GetStatusResponse struct {
 	// The status of each shard, in the order of the shard map.
 	Shards []*ShardStatus `protobuf:"bytes,8,rep,name=shards,proto3" json:"shards,omitempty"`
 	// The shards of `namespaces`, without their leaders.
-	Map        *ShardMap `protobuf:"bytes,9,opt,name=map,proto3" json:"map,omitempty"`
-	MapVersion string    `protobuf:"bytes,10,opt,name=map_version,json=mapVersion,proto3" json:"map_version,omitempty"`
+	Map *ShardMap `protobuf:"bytes,9,opt,name=map,proto3" json:"map,omitempty"`
+	// Send this in the next request, to get `map` only if it has changed.
+	MapVersion string `protobuf:"bytes,10,opt,name=map_version,json=mapVersion,proto3" json:"map_version,omitempty"`
 	// A human-readable reason why the placement leader did not answer. Empty if it did. If set, the plans and the stored
 	// node settings are from the leader's last answer.
 	PlacementProblem string `protobuf:"bytes,11,opt,name=placement_problem,json=placementProblem,proto3" json:"placement_problem,omitempty"`
 	// The age of that last answer in ms. Absent if this node has never had one.
 	PlacementAgeMs *uint64 `protobuf:"varint,12,opt,name=placement_age_ms,json=placementAgeMs,proto3,oneof" json:"placement_age_ms,omitempty"`
-	// The nodes. A node that did not answer is DOWN, and has a `problem`.
+	// The nodes. A node that did not answer is DOWN, and has a `problem`. Needs the MONITOR permission.
 	Nodes []*Node `protobuf:"bytes,13,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	// The placement group, and its state.
-	Placement       *Shard       `protobuf:"bytes,14,opt,name=placement,proto3" json:"placement,omitempty"`
+	// The placement group. Needs the MONITOR permission.
+	Placement *Shard `protobuf:"bytes,14,opt,name=placement,proto3" json:"placement,omitempty"`
+	// The state of the placement group. Needs the MONITOR permission.
 	PlacementStatus *ShardStatus `protobuf:"bytes,15,opt,name=placement_status,json=placementStatus,proto3" json:"placement_status,omitempty"`
-	// The plans in progress, newest first. At most 100.
+	// The plans in progress, newest first. At most 100. Needs the MONITOR permission.
 	Plans []*Plan `protobuf:"bytes,16,rep,name=plans,proto3" json:"plans,omitempty"`
-	// The replicas of the requested `group` that answered, by node id. See ListReplicasRequest.for_status.
+	// The replicas of the requested `group` that answered, by node id. See ListReplicasRequest.for_status. Needs the
+	// MONITOR permission.
 	Replicas      map[uint32]*ReplicaStatus `protobuf:"bytes,17,rep,name=replicas,proto3" json:"replicas,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -445,19 +450,23 @@ func (x *GetStatusResponse) GetReplicas() map[uint32]*ReplicaStatus {
 
 // A problem with the cluster, and advice on what to do about it.
 type Finding struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Severity Finding_Severity       `protobuf:"varint,1,opt,name=severity,proto3,enum=holdfast.v1.Finding_Severity" json:"severity,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// How urgent the problem is.
+	Severity Finding_Severity `protobuf:"varint,1,opt,name=severity,proto3,enum=holdfast.v1.Finding_Severity" json:"severity,omitempty"`
 	// A machine-readable name, such as "node-down" or "no-leader". More kinds may be added.
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	// A human-readable description of the problem.
 	Text string `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`
 	// What to do about it, with commands in backticks. May be empty.
 	Advice string `protobuf:"bytes,4,opt,name=advice,proto3" json:"advice,omitempty"`
-	// What the finding is about. Each of these four fields is 0 or empty if it does not apply.
-	Node      uint32 `protobuf:"varint,5,opt,name=node,proto3" json:"node,omitempty"`
-	Group     uint64 `protobuf:"varint,6,opt,name=group,proto3" json:"group,omitempty"`
+	// The node that the finding is about, or 0.
+	Node uint32 `protobuf:"varint,5,opt,name=node,proto3" json:"node,omitempty"`
+	// The shard that the finding is about, or 0.
+	Group uint64 `protobuf:"varint,6,opt,name=group,proto3" json:"group,omitempty"`
+	// The namespace that the finding is about, or empty.
 	Namespace string `protobuf:"bytes,7,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Job       string `protobuf:"bytes,8,opt,name=job,proto3" json:"job,omitempty"`
+	// The job that the finding is about, or empty.
+	Job string `protobuf:"bytes,8,opt,name=job,proto3" json:"job,omitempty"`
 	// At most 3 findings of each kind are listed. In the last of them, this is the number that were omitted.
 	More          uint32 `protobuf:"varint,9,opt,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -557,15 +566,19 @@ func (x *Finding) GetMore() uint32 {
 	return 0
 }
 
+// The state of one shard.
 type ShardStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	State ShardStatus_State      `protobuf:"varint,2,opt,name=state,proto3,enum=holdfast.v1.ShardStatus_State" json:"state,omitempty"`
+	// The shard's id.
+	Group uint64 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// Whether it serves.
+	State ShardStatus_State `protobuf:"varint,2,opt,name=state,proto3,enum=holdfast.v1.ShardStatus_State" json:"state,omitempty"`
 	// The id of the leader's node. 0 if no leader is known.
 	Leader uint32 `protobuf:"varint,3,opt,name=leader,proto3" json:"leader,omitempty"`
-	// The shard's size in keys and bytes. Absent if no replica that is known to be up to date has answered, or if the
-	// caller has permission neither to monitor nor to read all keys of the namespace.
-	Keys  *uint64 `protobuf:"varint,4,opt,name=keys,proto3,oneof" json:"keys,omitempty"`
+	// The number of its keys. Absent if no replica that is known to be up to date has answered, or if the caller has
+	// permission neither to monitor nor to read all keys of the namespace.
+	Keys *uint64 `protobuf:"varint,4,opt,name=keys,proto3,oneof" json:"keys,omitempty"`
+	// The size of its keys. Absent whenever `keys` is.
 	Bytes *uint64 `protobuf:"varint,5,opt,name=bytes,proto3,oneof" json:"bytes,omitempty"`
 	// For each replica, in the order of the shard map, the number of committed log entries that it has not applied. Nodes
 	// answer at slightly different times, so a small lag is normal. -1 means that the replica did not answer, and -2 that
@@ -656,6 +669,7 @@ func (x *ShardStatus) GetChangesPerS() uint32 {
 	return 0
 }
 
+// The state of one namespace.
 type NamespaceStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The namespace with its size and consumers, as in ListNamespaces. Consumers have statistics only if all shards have
@@ -751,18 +765,26 @@ func (x *NamespaceStatus) GetSeverity() Finding_Severity {
 
 // Rates since the previous poll, or else over the last 10 to 15 s. GetNamespaceFigures returns the underlying counters.
 type Rates struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	ReadsPerS      float64                `protobuf:"fixed64,1,opt,name=reads_per_s,json=readsPerS,proto3" json:"reads_per_s,omitempty"`
-	WritesPerS     float64                `protobuf:"fixed64,2,opt,name=writes_per_s,json=writesPerS,proto3" json:"writes_per_s,omitempty"`
-	ReadBytesPerS  float64                `protobuf:"fixed64,3,opt,name=read_bytes_per_s,json=readBytesPerS,proto3" json:"read_bytes_per_s,omitempty"`
-	WriteBytesPerS float64                `protobuf:"fixed64,4,opt,name=write_bytes_per_s,json=writeBytesPerS,proto3" json:"write_bytes_per_s,omitempty"`
-	EvictionsPerS  float64                `protobuf:"fixed64,5,opt,name=evictions_per_s,json=evictionsPerS,proto3" json:"evictions_per_s,omitempty"`
-	ExpiriesPerS   float64                `protobuf:"fixed64,6,opt,name=expiries_per_s,json=expiriesPerS,proto3" json:"expiries_per_s,omitempty"`
-	RefusalsPerS   float64                `protobuf:"fixed64,7,opt,name=refusals_per_s,json=refusalsPerS,proto3" json:"refusals_per_s,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Reads per second.
+	ReadsPerS float64 `protobuf:"fixed64,1,opt,name=reads_per_s,json=readsPerS,proto3" json:"reads_per_s,omitempty"`
+	// Writes per second.
+	WritesPerS float64 `protobuf:"fixed64,2,opt,name=writes_per_s,json=writesPerS,proto3" json:"writes_per_s,omitempty"`
+	// Bytes of read results per second.
+	ReadBytesPerS float64 `protobuf:"fixed64,3,opt,name=read_bytes_per_s,json=readBytesPerS,proto3" json:"read_bytes_per_s,omitempty"`
+	// Bytes of write requests per second.
+	WriteBytesPerS float64 `protobuf:"fixed64,4,opt,name=write_bytes_per_s,json=writeBytesPerS,proto3" json:"write_bytes_per_s,omitempty"`
+	// Evicted keys per second.
+	EvictionsPerS float64 `protobuf:"fixed64,5,opt,name=evictions_per_s,json=evictionsPerS,proto3" json:"evictions_per_s,omitempty"`
+	// Expired keys per second.
+	ExpiriesPerS float64 `protobuf:"fixed64,6,opt,name=expiries_per_s,json=expiriesPerS,proto3" json:"expiries_per_s,omitempty"`
+	// Failed operations per second.
+	RefusalsPerS float64 `protobuf:"fixed64,7,opt,name=refusals_per_s,json=refusalsPerS,proto3" json:"refusals_per_s,omitempty"`
 	// The fraction of gets that found their key, 0 to 1. Absent if there were no gets.
 	HitRatio *float64 `protobuf:"fixed64,8,opt,name=hit_ratio,json=hitRatio,proto3,oneof" json:"hit_ratio,omitempty"`
-	// Latencies as measured inside the nodes. Each is absent if there were no such operations.
-	ReadLatency  *Latency `protobuf:"bytes,9,opt,name=read_latency,json=readLatency,proto3" json:"read_latency,omitempty"`
+	// The latency of reads, as measured inside the nodes. Absent if there were none.
+	ReadLatency *Latency `protobuf:"bytes,9,opt,name=read_latency,json=readLatency,proto3" json:"read_latency,omitempty"`
+	// The latency of writes, as measured inside the nodes. Absent if there were none.
 	WriteLatency *Latency `protobuf:"bytes,10,opt,name=write_latency,json=writeLatency,proto3" json:"write_latency,omitempty"`
 	// True if a node did not return its counters, so its operations are missing.
 	IsPartial     bool `protobuf:"varint,11,opt,name=is_partial,json=isPartial,proto3" json:"is_partial,omitempty"`
@@ -879,10 +901,13 @@ func (x *Rates) GetIsPartial() bool {
 
 // Latency percentiles, estimated from the histogram buckets of all nodes.
 type Latency struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	P50Ms         float64                `protobuf:"fixed64,1,opt,name=p50_ms,json=p50Ms,proto3" json:"p50_ms,omitempty"`
-	P90Ms         float64                `protobuf:"fixed64,2,opt,name=p90_ms,json=p90Ms,proto3" json:"p90_ms,omitempty"`
-	P99Ms         float64                `protobuf:"fixed64,3,opt,name=p99_ms,json=p99Ms,proto3" json:"p99_ms,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The median, in ms.
+	P50Ms float64 `protobuf:"fixed64,1,opt,name=p50_ms,json=p50Ms,proto3" json:"p50_ms,omitempty"`
+	// The 90th percentile, in ms.
+	P90Ms float64 `protobuf:"fixed64,2,opt,name=p90_ms,json=p90Ms,proto3" json:"p90_ms,omitempty"`
+	// The 99th percentile, in ms.
+	P99Ms         float64 `protobuf:"fixed64,3,opt,name=p99_ms,json=p99Ms,proto3" json:"p99_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -950,8 +975,7 @@ type ListEventsRequest struct {
 	Kinds []string `protobuf:"bytes,4,rep,name=kinds,proto3" json:"kinds,omitempty"`
 	// Lists only events that happened or were ongoing within this many ms before now. Default: no limit.
 	WithinMs uint64 `protobuf:"varint,5,opt,name=within_ms,json=withinMs,proto3" json:"within_ms,omitempty"`
-	// If true, returns only the answering node's own list, complete and unsorted. Nodes use this to query each other.
-	// Needs the MONITOR permission.
+	// Internal: returns only the answering node's own list, complete and unsorted. Needs the MONITOR permission.
 	Local bool `protobuf:"varint,6,opt,name=local,proto3" json:"local,omitempty"`
 	// Lists only events about the nodes on this host, or at this HOST:PORT. Default: all hosts.
 	Host          string `protobuf:"bytes,7,opt,name=host,proto3" json:"host,omitempty"`
@@ -1111,6 +1135,7 @@ func (x *ListEventsResponse) GetHasMore() bool {
 	return false
 }
 
+// A node that has not contributed to a response.
 type MissingNode struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node's id. 0 if the caller lacks the MONITOR permission.
@@ -1176,20 +1201,25 @@ type ClusterEvent struct {
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	// For a finding, its Finding.kind. For a plan, "split", "merge", "move" or "cancelled". For an upgrade, the version
 	// or feature level.
-	Topic    string           `protobuf:"bytes,3,opt,name=topic,proto3" json:"topic,omitempty"`
+	Topic string `protobuf:"bytes,3,opt,name=topic,proto3" json:"topic,omitempty"`
+	// How much it matters.
 	Severity Finding_Severity `protobuf:"varint,4,opt,name=severity,proto3,enum=holdfast.v1.Finding_Severity" json:"severity,omitempty"`
 	// A human-readable description, which may quote names.
 	Text string `protobuf:"bytes,5,opt,name=text,proto3" json:"text,omitempty"`
-	// What the event is about. Each of these four fields is 0 or empty if it does not apply, or if the event concerns
-	// several.
-	Node      uint32 `protobuf:"varint,6,opt,name=node,proto3" json:"node,omitempty"`
-	Group     uint64 `protobuf:"varint,7,opt,name=group,proto3" json:"group,omitempty"`
+	// The node that the event is about. 0 if it concerns none or several.
+	Node uint32 `protobuf:"varint,6,opt,name=node,proto3" json:"node,omitempty"`
+	// The shard that the event is about. 0 if it concerns none or several.
+	Group uint64 `protobuf:"varint,7,opt,name=group,proto3" json:"group,omitempty"`
+	// The namespace that the event is about. Empty if it concerns none or several.
 	Namespace string `protobuf:"bytes,8,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Job       string `protobuf:"bytes,9,opt,name=job,proto3" json:"job,omitempty"`
+	// The job that the event is about. Empty if it concerns none or several.
+	Job string `protobuf:"bytes,9,opt,name=job,proto3" json:"job,omitempty"`
 	// How many times it happened between `time_ms` and `last_ms`. At least 1.
-	Count  uint64             `protobuf:"varint,10,opt,name=count,proto3" json:"count,omitempty"`
-	State  ClusterEvent_State `protobuf:"varint,11,opt,name=state,proto3,enum=holdfast.v1.ClusterEvent_State" json:"state,omitempty"`
-	LastMs uint64             `protobuf:"varint,12,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
+	Count uint64 `protobuf:"varint,10,opt,name=count,proto3" json:"count,omitempty"`
+	// Whether the event is over.
+	State ClusterEvent_State `protobuf:"varint,11,opt,name=state,proto3,enum=holdfast.v1.ClusterEvent_State" json:"state,omitempty"`
+	// In ms since 1970. Its meaning depends on `state`.
+	LastMs uint64 `protobuf:"varint,12,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
 	// The nodes that recorded the event. Empty without the MONITOR permission.
 	SeenBy []uint32 `protobuf:"varint,13,rep,packed,name=seen_by,json=seenBy,proto3" json:"seen_by,omitempty"`
 	// Only with `local`, for a finding: the Namespace.home that its namespace had at the time.
@@ -1340,8 +1370,7 @@ type ListSamplesRequest struct {
 	// The namespaces whose rates to sum, at most 1000. You need the MONITOR permission, or permission to read all keys of
 	// each. Default: the same namespaces as in GetStatusResponse.rates.
 	Namespaces []string `protobuf:"bytes,1,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
-	// If true, returns only the answering node's own samples, with `counts`. Nodes use this to query each other. Needs
-	// the MONITOR permission.
+	// Internal: returns only the answering node's own samples, with `counts`. Needs the MONITOR permission.
 	Local bool `protobuf:"varint,2,opt,name=local,proto3" json:"local,omitempty"`
 	// Only with `local`: the Namespace.home of each namespace. Statistics of a namespace with a different home are
 	// omitted.
@@ -1478,13 +1507,16 @@ type Sample struct {
 	// If the request names exactly one namespace, its size at the end of the interval. Absent if some of its shards were
 	// not counted.
 	Bytes *uint64 `protobuf:"varint,4,opt,name=bytes,proto3,oneof" json:"bytes,omitempty"`
-	// The operations during `span_ms`, by namespace. The name "" holds the total, as in GetStatusResponse.rates.
+	// Only with `local`: the operations during `span_ms`, by namespace. The name "" holds the total, as in
+	// GetStatusResponse.rates.
 	Counts map[string]*NamespaceCounts `protobuf:"bytes,5,rep,name=counts,proto3" json:"counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	SpanMs uint32                      `protobuf:"varint,6,opt,name=span_ms,json=spanMs,proto3" json:"span_ms,omitempty"`
-	// True if some namespaces are included only in that total.
-	IsCut bool                    `protobuf:"varint,7,opt,name=is_cut,json=isCut,proto3" json:"is_cut,omitempty"`
+	// Only with `local`: the length of the interval, in ms.
+	SpanMs uint32 `protobuf:"varint,6,opt,name=span_ms,json=spanMs,proto3" json:"span_ms,omitempty"`
+	// Only with `local`: true if some namespaces are included only in that total.
+	IsCut bool `protobuf:"varint,7,opt,name=is_cut,json=isCut,proto3" json:"is_cut,omitempty"`
+	// Only with `local`: the 50 largest namespaces, by name.
 	Sizes map[string]*Sample_Size `protobuf:"bytes,8,rep,name=sizes,proto3" json:"sizes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The Namespace.home of each namespace in `counts` and `sizes`. A missing entry means 0.
+	// Only with `local`: the Namespace.home of each namespace in `counts` and `sizes`. A missing entry means 0.
 	Homes         map[string]uint32 `protobuf:"bytes,9,rep,name=homes,proto3" json:"homes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1583,14 +1615,17 @@ func (x *Sample) GetHomes() map[string]uint32 {
 	return nil
 }
 
-// One node's load. The fields have the same meanings as in Node.
+// One node's load.
 type NodeSample struct {
-	state           protoimpl.MessageState `protogen:"open.v1"`
-	BusyPercent     uint32                 `protobuf:"varint,1,opt,name=busy_percent,json=busyPercent,proto3" json:"busy_percent,omitempty"`
-	MemoryUsedBytes uint64                 `protobuf:"varint,2,opt,name=memory_used_bytes,json=memoryUsedBytes,proto3" json:"memory_used_bytes,omitempty"`
-	Leaders         uint32                 `protobuf:"varint,3,opt,name=leaders,proto3" json:"leaders,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in Node.
+	BusyPercent uint32 `protobuf:"varint,1,opt,name=busy_percent,json=busyPercent,proto3" json:"busy_percent,omitempty"`
+	// As in Node.
+	MemoryUsedBytes uint64 `protobuf:"varint,2,opt,name=memory_used_bytes,json=memoryUsedBytes,proto3" json:"memory_used_bytes,omitempty"`
+	// As in Node.
+	Leaders       uint32 `protobuf:"varint,3,opt,name=leaders,proto3" json:"leaders,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeSample) Reset() {
@@ -1692,7 +1727,8 @@ func (x *ListJobsRequest) GetNamespace() string {
 type ListJobsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The jobs, including rollouts, ordered by namespace and name.
-	Jobs          []*Job    `protobuf:"bytes,1,rep,name=jobs,proto3" json:"jobs,omitempty"`
+	Jobs []*Job `protobuf:"bytes,1,rep,name=jobs,proto3" json:"jobs,omitempty"`
+	// The workers that are running.
 	Workers       []*Worker `protobuf:"bytes,2,rep,name=workers,proto3" json:"workers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1744,9 +1780,11 @@ func (x *ListJobsResponse) GetWorkers() []*Worker {
 
 // A long-running task that a worker executes. See docs/internals/jobs.md.
 type Job struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace that the job belongs to.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The job's name.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// The kind of job, such as write-behind, follow, mirror, mqtt or rollout. Empty if its definition cannot be read.
 	Kind string `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The name of its destination in the workers' configuration. Empty if it needs none.
@@ -1759,10 +1797,11 @@ type Job struct {
 	Worker string `protobuf:"bytes,7,opt,name=worker,proto3" json:"worker,omitempty"`
 	// A human-readable reason why the job is not working. Empty if nothing is wrong.
 	Problem string `protobuf:"bytes,8,opt,name=problem,proto3" json:"problem,omitempty"`
-	// The activity that the job last reported, such as "copying". For a finite task, `done` and `total` show its
-	// progress. Each is absent if it does not apply.
-	Doing string  `protobuf:"bytes,9,opt,name=doing,proto3" json:"doing,omitempty"`
-	Done  *uint64 `protobuf:"varint,10,opt,name=done,proto3,oneof" json:"done,omitempty"`
+	// The activity that the job last reported, such as "copying". Empty if there is none.
+	Doing string `protobuf:"bytes,9,opt,name=doing,proto3" json:"doing,omitempty"`
+	// For a finite task, how much of `total` is done.
+	Done *uint64 `protobuf:"varint,10,opt,name=done,proto3,oneof" json:"done,omitempty"`
+	// For a finite task, its size. Absent if it is not known.
 	Total *uint64 `protobuf:"varint,11,opt,name=total,proto3,oneof" json:"total,omitempty"`
 	// The age in seconds of the oldest change that has not reached the destination. Absent if it is not known or the job
 	// is not running.
@@ -1943,9 +1982,11 @@ func (x *Job) GetCurrentMs() uint64 {
 
 // A running worker.
 type Worker struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Version string                 `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The worker's name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Its version of Holdfast.
+	Version string `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
 	// The kinds of job that the worker supports.
 	Kinds []string `protobuf:"bytes,3,rep,name=kinds,proto3" json:"kinds,omitempty"`
 	// The names of the destinations in its configuration.
@@ -2012,11 +2053,13 @@ func (x *Worker) GetDestinations() []string {
 	return nil
 }
 
-// The size of the shards that this node leads in one namespace. `sizes` has the 50 largest namespaces.
+// The shards that this node leads in one namespace.
 type Sample_Size struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Bytes     uint64                 `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	LedShards uint32                 `protobuf:"varint,2,opt,name=led_shards,json=ledShards,proto3" json:"led_shards,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Their size in bytes.
+	Bytes uint64 `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// Their number.
+	LedShards uint32 `protobuf:"varint,2,opt,name=led_shards,json=ledShards,proto3" json:"led_shards,omitempty"`
 	// The number of shards in the whole namespace.
 	Shards        uint32 `protobuf:"varint,3,opt,name=shards,proto3" json:"shards,omitempty"`
 	unknownFields protoimpl.UnknownFields

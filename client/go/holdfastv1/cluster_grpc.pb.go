@@ -31,7 +31,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Any user may call any node. Responses contain only what the caller has permission to see.
+// Shows the state of the whole cluster. Any user may call any node. Responses contain only what the caller has
+// permission to see.
 type ClusterClient interface {
 	// Returns the cluster's problems (findings), and its nodes, shards and namespaces with their statistics. The node
 	// asks all other nodes, waits at most 2 s for them, and serves the same findings and statistics to all callers for
@@ -99,7 +100,8 @@ func (c *clusterClient) ListSamples(ctx context.Context, in *ListSamplesRequest,
 // All implementations must embed UnimplementedClusterServer
 // for forward compatibility.
 //
-// Any user may call any node. Responses contain only what the caller has permission to see.
+// Shows the state of the whole cluster. Any user may call any node. Responses contain only what the caller has
+// permission to see.
 type ClusterServer interface {
 	// Returns the cluster's problems (findings), and its nodes, shards and namespaces with their statistics. The node
 	// asks all other nodes, waits at most 2 s for them, and serves the same findings and statistics to all callers for

@@ -145,11 +145,15 @@ func (DevicesImportResponse_Result) EnumDescriptor() ([]byte, []int) {
 type DevicesGetRequest_Level int32
 
 const (
-	DevicesGetRequest_LEVEL_UNSPECIFIED  DevicesGetRequest_Level = 0
+	DevicesGetRequest_LEVEL_UNSPECIFIED DevicesGetRequest_Level = 0
+	// Sees every write that was acknowledged before the read began.
 	DevicesGetRequest_LEVEL_LINEARIZABLE DevicesGetRequest_Level = 1
-	DevicesGetRequest_LEVEL_SESSION      DevicesGetRequest_Level = 2
-	DevicesGetRequest_LEVEL_BOUNDED      DevicesGetRequest_Level = 3
-	DevicesGetRequest_LEVEL_ANY          DevicesGetRequest_Level = 4
+	// Sees everything that `token` covers.
+	DevicesGetRequest_LEVEL_SESSION DevicesGetRequest_Level = 2
+	// The data is at most `bound_ms` old.
+	DevicesGetRequest_LEVEL_BOUNDED DevicesGetRequest_Level = 3
+	// Returns whatever the replica has, however old. It works even without a quorum.
+	DevicesGetRequest_LEVEL_ANY DevicesGetRequest_Level = 4
 )
 
 // Enum value maps for DevicesGetRequest_Level.
@@ -369,12 +373,12 @@ type DevicesUpdateRequest struct {
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The device's name, 1..768 bytes. Required.
 	Device string `protobuf:"bytes,2,opt,name=device,proto3" json:"device,omitempty"`
-	// A merge patch for `desired`, as JSON text. Set at least one of the three patches. A section without a patch is left
-	// unchanged.
+	// A merge patch for `desired`, as JSON inside a string: in grpcurl, "desired": "{\"mode\": \"eco\"}". Set at least
+	// one of the three patches. A section without a patch is left unchanged.
 	Desired string `protobuf:"bytes,3,opt,name=desired,proto3" json:"desired,omitempty"`
-	// A merge patch for `reported`, as JSON text.
+	// A merge patch for `reported`, as JSON inside a string.
 	Reported string `protobuf:"bytes,4,opt,name=reported,proto3" json:"reported,omitempty"`
-	// A merge patch for `labels`, as JSON text.
+	// A merge patch for `labels`, as JSON inside a string.
 	Labels string `protobuf:"bytes,5,opt,name=labels,proto3" json:"labels,omitempty"`
 	// If true, each patch replaces its whole section, so fields that it does not contain are deleted.
 	Replace bool `protobuf:"varint,6,opt,name=replace,proto3" json:"replace,omitempty"`
@@ -406,20 +410,21 @@ type DevicesUpdateRequest struct {
 	Sequence uint64 `protobuf:"varint,14,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// If true, the response includes the whole document before and after the update, in `previous` and `current`.
 	WithDocuments bool `protobuf:"varint,15,opt,name=with_documents,json=withDocuments,proto3" json:"with_documents,omitempty"`
-	// True if the device itself sent the `desired` patch. If the patch deletes or restates a value that the device has
-	// fetched, it counts only as an acknowledgement, so a rollout keeps ownership of the field. So does a former
-	// default, until the device has reported the field's present value. In a namespace that follows a table, such an
-	// acknowledgement changes nothing, and any other patch is INVALID.
+	// For gateways: true if the device itself sent the `desired` patch. If the patch deletes or restates a value that the
+	// device has fetched, it counts only as an acknowledgement, so a rollout keeps ownership of the field. So does a
+	// former default, until the device has reported the field's present value. In a namespace that follows a table, such
+	// an acknowledgement changes nothing, and any other patch is INVALID.
 	FromDevice bool `protobuf:"varint,16,opt,name=from_device,json=fromDevice,proto3" json:"from_device,omitempty"`
-	// True if the report is not a sign of life, for example because it may be an MQTT last will. It then does not update
-	// `heard_ms`, and does not count as the device's answer to a rollout. Without `from_device`, the fields that it changes
-	// are `unverified`, like those of an import.
+	// For gateways: true if the report is not a sign of life, for example because it may be an MQTT last will. It then
+	// does not update `heard_ms`, and does not count as the device's answer to a rollout. Without `from_device`, the
+	// fields that it changes are `unverified`, like those of an import.
 	Unheard bool `protobuf:"varint,17,opt,name=unheard,proto3" json:"unheard,omitempty"`
-	// How long ago the device sent the report, in ms, if it has waited in a queue. A rollout takes it as a sign of life at
-	// that time. If you do not know how long it has waited, send 2^32 - 1.
+	// For gateways: how long ago the device sent the report, in ms, if it has waited in a queue. A rollout takes it as a
+	// sign of life at that time. If you do not know how long it has waited, send 2^32 - 1.
 	DelayedMs uint32 `protobuf:"varint,22,opt,name=delayed_ms,json=delayedMs,proto3" json:"delayed_ms,omitempty"`
-	// Records what an MQTT bridge has seen of the device's connection. Send it without any patches or options. It never
-	// creates a document, and changes no section. The response has only `version`, which is 0 if there is no document.
+	// Internal: records what an MQTT bridge has seen of the device's connection. Send it without any patches or options.
+	// It never creates a document, and changes no section. The response has only `version`, which is 0 if there is no
+	// document.
 	Connection *DeviceConnectionNote `protobuf:"bytes,18,opt,name=connection,proto3" json:"connection,omitempty"`
 	// If true, the response includes a session token for read-your-writes.
 	WithToken bool `protobuf:"varint,19,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
@@ -725,7 +730,7 @@ func (x *DeviceRow) GetRefusal() string {
 	return ""
 }
 
-// What an MQTT bridge has seen of a device's connection. See docs/internals/devices.md.
+// Internal: what an MQTT bridge has seen of a device's connection. See docs/internals/devices.md.
 type DeviceConnectionNote struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A random id that the bridge chooses each time it starts.
@@ -882,10 +887,11 @@ func (x *DeviceConnectionNote) GetDelayedMs() uint32 {
 	return 0
 }
 
-// A device has connected or disconnected.
+// Internal: a device has connected or disconnected.
 type DeviceConnectionEvent struct {
-	state protoimpl.MessageState     `protogen:"open.v1"`
-	Kind  DeviceConnectionEvent_Kind `protobuf:"varint,1,opt,name=kind,proto3,enum=holdfast.v1.DeviceConnectionEvent_Kind" json:"kind,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What happened.
+	Kind DeviceConnectionEvent_Kind `protobuf:"varint,1,opt,name=kind,proto3,enum=holdfast.v1.DeviceConnectionEvent_Kind" json:"kind,omitempty"`
 	// How long ago the broker noticed the event, in ms.
 	AgoMs uint64 `protobuf:"varint,2,opt,name=ago_ms,json=agoMs,proto3" json:"ago_ms,omitempty"`
 	// How much earlier than that the connection may really have ended, in ms.
@@ -1292,6 +1298,7 @@ func (x *DevicesHistoryResponse) GetMore() bool {
 	return false
 }
 
+// One change of one field.
 type DeviceFieldChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The revision of the write. Fields that were changed by the same write share it.
@@ -1767,6 +1774,7 @@ func (x *DevicesGetResponse) GetToken() []byte {
 	return nil
 }
 
+// All that the cluster knows of one device.
 type DeviceDocument struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The device's name.
@@ -2175,9 +2183,10 @@ func (x *DeviceConnection) GetRejectionMs() uint64 {
 	return 0
 }
 
+// The desired settings, the reported state or the labels of a device.
 type DeviceSection struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The section's content, as a JSON object.
+	// The section's content, as a JSON object inside a string.
 	Json string `protobuf:"bytes,1,opt,name=json,proto3" json:"json,omitempty"`
 	// The revision of the section's last change, or 0 if it was never changed. Revisions increase, but not consecutively.
 	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -2455,7 +2464,8 @@ type DevicesListRequest struct {
 	SilentMs uint64 `protobuf:"varint,5,opt,name=silent_ms,json=silentMs,proto3" json:"silent_ms,omitempty"`
 	// The maximum number of documents in the page, 1..1000. Default: 100.
 	Limit uint32 `protobuf:"varint,6,opt,name=limit,proto3" json:"limit,omitempty"`
-	// The `next` of the previous page. Leave it empty for the first page.
+	// The `next` of the previous page, unchanged. It is no page number, and anything else is INVALID. Leave it empty for
+	// the first page.
 	Page []byte `protobuf:"bytes,7,opt,name=page,proto3" json:"page,omitempty"`
 	// If true, the `fields` of each section are returned too.
 	WithFields    bool `protobuf:"varint,8,opt,name=with_fields,json=withFields,proto3" json:"with_fields,omitempty"`
@@ -2552,8 +2562,9 @@ func (x *DevicesListRequest) GetWithFields() bool {
 // One page of documents. In a hashed namespace they are in no useful order. A page also ends at 1 MiB or after a time
 // limit, so it can be empty even though more pages follow.
 type DevicesListResponse struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Documents []*DeviceDocument      `protobuf:"bytes,1,rep,name=documents,proto3" json:"documents,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The documents of this page.
+	Documents []*DeviceDocument `protobuf:"bytes,1,rep,name=documents,proto3" json:"documents,omitempty"`
 	// Send this as `page` to get the next page. Empty if this is the last page.
 	Next []byte `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
 	// In a mirror, an upper bound on the age of the data, in ms. 0 in the primary cluster.
@@ -2686,13 +2697,14 @@ type DevicesFindRequest struct {
 	Selection *DeviceSelection `protobuf:"bytes,2,opt,name=selection,proto3" json:"selection,omitempty"`
 	// The maximum number of documents in the page, 1..1000. Default: 100.
 	Limit uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
-	// The `next` of the previous page. Leave it empty for the first page.
+	// The `next` of the previous page, unchanged. It is no page number, and anything else is INVALID. Leave it empty for
+	// the first page.
 	Page []byte `protobuf:"bytes,4,opt,name=page,proto3" json:"page,omitempty"`
 	// If true, the `fields` of each section are returned too.
 	WithFields bool `protobuf:"varint,5,opt,name=with_fields,json=withFields,proto3" json:"with_fields,omitempty"`
 	// Ends the listing before this place. To read several shards at once, begin one listing for each, with the shard's
-	// start as `page` and its end as `until`.
-	Until []byte `protobuf:"bytes,6,opt,name=until,proto3" json:"until,omitempty"`
+	// start as `page` and its end as `until`, even if that is empty. With `until`, any place is accepted as `page`.
+	Until []byte `protobuf:"bytes,6,opt,name=until,proto3,oneof" json:"until,omitempty"`
 	// If true, the response has `exported` in place of `documents`, which is several times as fast.
 	AsExport      bool `protobuf:"varint,7,opt,name=as_export,json=asExport,proto3" json:"as_export,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2779,8 +2791,9 @@ func (x *DevicesFindRequest) GetAsExport() bool {
 }
 
 type DevicesFindResponse struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Documents []*DeviceDocument      `protobuf:"bytes,1,rep,name=documents,proto3" json:"documents,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The documents of this page. It can be empty even though more pages follow.
+	Documents []*DeviceDocument `protobuf:"bytes,1,rep,name=documents,proto3" json:"documents,omitempty"`
 	// Send this as `page` to get the next page. Empty if this is the last page.
 	Next []byte `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
 	// In a mirror, an upper bound on the age of the data, in ms. 0 in the primary cluster.
@@ -2873,8 +2886,9 @@ func (x *DevicesFindResponse) GetScan() *DeviceScan {
 type DeviceDoubt struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The condition, or the path in `by`, that this concerns.
-	About string           `protobuf:"bytes,1,opt,name=about,proto3" json:"about,omitempty"`
-	Kind  DeviceDoubt_Kind `protobuf:"varint,2,opt,name=kind,proto3,enum=holdfast.v1.DeviceDoubt_Kind" json:"kind,omitempty"`
+	About string `protobuf:"bytes,1,opt,name=about,proto3" json:"about,omitempty"`
+	// Why the answer is not clear.
+	Kind DeviceDoubt_Kind `protobuf:"varint,2,opt,name=kind,proto3,enum=holdfast.v1.DeviceDoubt_Kind" json:"kind,omitempty"`
 	// The number of such devices.
 	Count uint64 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
 	// One of these devices, as an example.
@@ -2962,10 +2976,10 @@ type DevicesCountRequest struct {
 	// If true, the node returns a partial count quickly, and you request the remaining parts and add them up. Otherwise
 	// the whole count must finish within the call's deadline.
 	Paged bool `protobuf:"varint,4,opt,name=paged,proto3" json:"paged,omitempty"`
-	// With `paged`, the `next` of the previous response.
+	// With `paged`, the `next` of the previous response, unchanged. Anything else is INVALID.
 	Page []byte `protobuf:"bytes,5,opt,name=page,proto3" json:"page,omitempty"`
 	// As in DevicesFindRequest.
-	Until         []byte `protobuf:"bytes,6,opt,name=until,proto3" json:"until,omitempty"`
+	Until         []byte `protobuf:"bytes,6,opt,name=until,proto3,oneof" json:"until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3254,8 +3268,9 @@ func (x *DevicesWatchFleetResponse) GetPoint() string {
 
 // One write that changed a value, or created or deleted a document.
 type FleetChange struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Device string                 `protobuf:"bytes,1,opt,name=device,proto3" json:"device,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The device's name.
+	Device string `protobuf:"bytes,1,opt,name=device,proto3" json:"device,omitempty"`
 	// A merge patch with exactly the desired fields that were changed or deleted. Empty if there are none.
 	Desired string `protobuf:"bytes,2,opt,name=desired,proto3" json:"desired,omitempty"`
 	// The same for `reported`.
@@ -3361,7 +3376,8 @@ type DevicesSyncRequest struct {
 	// The `point` that the device stored together with its current settings. Leave it empty if the device has no settings
 	// yet.
 	Since string `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
-	// A merge patch for `reported`, as JSON text. Leave it empty if there is nothing to report.
+	// A merge patch for `reported`, as JSON inside a string: in grpcurl, "reported": "{\"mode\": \"eco\"}". Leave it
+	// empty if there is nothing to report.
 	Reported string `protobuf:"bytes,4,opt,name=reported,proto3" json:"reported,omitempty"`
 	// If true, the patch replaces the whole `reported` section.
 	Replace bool `protobuf:"varint,5,opt,name=replace,proto3" json:"replace,omitempty"`
@@ -4010,8 +4026,8 @@ type DevicesSetSchemaRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// The JSON Schema as text, at most 64 KiB. If empty, the schema is removed. When the call has succeeded, the schema
-	// binds all later writes. It needs the placement group and all shards of the namespace.
+	// The JSON Schema, as JSON inside a string of at most 64 KiB. If empty, the schema is removed. When the call has
+	// succeeded, the schema binds all later writes. It needs the placement group and all shards of the namespace.
 	Schema        string `protobuf:"bytes,2,opt,name=schema,proto3" json:"schema,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4097,11 +4113,13 @@ func (*DevicesSetSchemaResponse) Descriptor() ([]byte, []int) {
 	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{39}
 }
 
+// The devices that share their values at the paths in `by`.
 type DevicesCountResponse_Group struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One JSON value for each path in `by`, or null if the field is missing. 1 and 1.0 are in the same group.
-	Values        []string `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`
-	Count         uint64   `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	Values []string `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`
+	// The number of these devices.
+	Count         uint64 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4413,16 +4431,17 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\n" +
 	"DeviceScan\x12\x18\n" +
 	"\adevices\x18\x01 \x01(\x04R\adevices\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xec\x01\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xfb\x01\n" +
 	"\x12DevicesFindRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12:\n" +
 	"\tselection\x18\x02 \x01(\v2\x1c.holdfast.v1.DeviceSelectionR\tselection\x12\x14\n" +
 	"\x05limit\x18\x03 \x01(\rR\x05limit\x12\x12\n" +
 	"\x04page\x18\x04 \x01(\fR\x04page\x12\x1f\n" +
 	"\vwith_fields\x18\x05 \x01(\bR\n" +
-	"withFields\x12\x14\n" +
-	"\x05until\x18\x06 \x01(\fR\x05until\x12\x1b\n" +
-	"\tas_export\x18\a \x01(\bR\basExport\"\xf6\x01\n" +
+	"withFields\x12\x19\n" +
+	"\x05until\x18\x06 \x01(\fH\x00R\x05until\x88\x01\x01\x12\x1b\n" +
+	"\tas_export\x18\a \x01(\bR\basExportB\b\n" +
+	"\x06_until\"\xf6\x01\n" +
 	"\x13DevicesFindResponse\x129\n" +
 	"\tdocuments\x18\x01 \x03(\v2\x1b.holdfast.v1.DeviceDocumentR\tdocuments\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12\x15\n" +
@@ -4441,14 +4460,15 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\fKIND_MISSING\x10\x01\x12\x15\n" +
 	"\x11KIND_INCOMPARABLE\x10\x02\x12\x12\n" +
 	"\x0eKIND_AMBIGUOUS\x10\x03\x12\x10\n" +
-	"\fKIND_SIMILAR\x10\x04\"\xbf\x01\n" +
+	"\fKIND_SIMILAR\x10\x04\"\xce\x01\n" +
 	"\x13DevicesCountRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12:\n" +
 	"\tselection\x18\x02 \x01(\v2\x1c.holdfast.v1.DeviceSelectionR\tselection\x12\x0e\n" +
 	"\x02by\x18\x03 \x03(\tR\x02by\x12\x14\n" +
 	"\x05paged\x18\x04 \x01(\bR\x05paged\x12\x12\n" +
-	"\x04page\x18\x05 \x01(\fR\x04page\x12\x14\n" +
-	"\x05until\x18\x06 \x01(\fR\x05until\"\xae\x02\n" +
+	"\x04page\x18\x05 \x01(\fR\x04page\x12\x19\n" +
+	"\x05until\x18\x06 \x01(\fH\x00R\x05until\x88\x01\x01B\b\n" +
+	"\x06_until\"\xae\x02\n" +
 	"\x14DevicesCountResponse\x12\x14\n" +
 	"\x05total\x18\x01 \x01(\x04R\x05total\x12?\n" +
 	"\x06groups\x18\x02 \x03(\v2'.holdfast.v1.DevicesCountResponse.GroupR\x06groups\x120\n" +
@@ -4698,6 +4718,8 @@ func file_holdfast_v1_devices_proto_init() {
 	file_holdfast_v1_devices_proto_msgTypes[1].OneofWrappers = []any{}
 	file_holdfast_v1_devices_proto_msgTypes[2].OneofWrappers = []any{}
 	file_holdfast_v1_devices_proto_msgTypes[13].OneofWrappers = []any{}
+	file_holdfast_v1_devices_proto_msgTypes[22].OneofWrappers = []any{}
+	file_holdfast_v1_devices_proto_msgTypes[25].OneofWrappers = []any{}
 	file_holdfast_v1_devices_proto_msgTypes[34].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -62,7 +62,10 @@ const (
 // A `token` is a session token (an encoded holdfast.v1.Token). To read your own writes, set `with_token` in a request,
 // and pass the response's `token` to a Get at read level SESSION.
 type DevicesClient interface {
-	// Patches one or more sections of a device's document, and creates the document if it does not exist.
+	// Patches one or more sections of a device's document, and creates the document if it does not exist. Each patch is
+	// JSON inside a string:
+	//
+	//   {"namespace": "fleet", "device": "lamp-17", "desired": "{\"mode\": \"eco\"}"}
 	Update(ctx context.Context, in *DevicesUpdateRequest, opts ...grpc.CallOption) (*DevicesUpdateResponse, error)
 	// Reads a device's document. If it does not exist, the call succeeds and `document` is absent.
 	Get(ctx context.Context, in *DevicesGetRequest, opts ...grpc.CallOption) (*DevicesGetResponse, error)
@@ -283,7 +286,10 @@ func (c *devicesClient) SetSchema(ctx context.Context, in *DevicesSetSchemaReque
 // A `token` is a session token (an encoded holdfast.v1.Token). To read your own writes, set `with_token` in a request,
 // and pass the response's `token` to a Get at read level SESSION.
 type DevicesServer interface {
-	// Patches one or more sections of a device's document, and creates the document if it does not exist.
+	// Patches one or more sections of a device's document, and creates the document if it does not exist. Each patch is
+	// JSON inside a string:
+	//
+	//   {"namespace": "fleet", "device": "lamp-17", "desired": "{\"mode\": \"eco\"}"}
 	Update(context.Context, *DevicesUpdateRequest) (*DevicesUpdateResponse, error)
 	// Reads a device's document. If it does not exist, the call succeeds and `document` is absent.
 	Get(context.Context, *DevicesGetRequest) (*DevicesGetResponse, error)

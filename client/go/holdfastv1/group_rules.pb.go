@@ -83,16 +83,19 @@ func (GroupRule_Change_State) EnumDescriptor() ([]byte, []int) {
 	return file_holdfast_v1_group_rules_proto_rawDescGZIP(), []int{0, 0, 0}
 }
 
-// One group. A rule without values and without an open change records that its group was deleted.
+// Internal: one group. A rule without values and without an open change records that its group was deleted.
 type GroupRule struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Name   string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Prefix string                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The group's name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The prefix of its members' names.
+	Prefix string `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// A JSON object, sorted by name.
 	Labels string `protobuf:"bytes,3,opt,name=labels,proto3" json:"labels,omitempty"`
-	// The priority and the JSON values below all changes.
-	Priority int32  `protobuf:"zigzag32,4,opt,name=priority,proto3" json:"priority,omitempty"`
-	Values   string `protobuf:"bytes,5,opt,name=values,proto3" json:"values,omitempty"`
+	// The priority below all changes.
+	Priority int32 `protobuf:"zigzag32,4,opt,name=priority,proto3" json:"priority,omitempty"`
+	// The JSON values below all changes.
+	Values string `protobuf:"bytes,5,opt,name=values,proto3" json:"values,omitempty"`
 	// Oldest first.
 	Changes []*GroupRule_Change `protobuf:"bytes,6,rep,name=changes,proto3" json:"changes,omitempty"`
 	// Of two groups with one priority, that with the lower number is older, and wins.
@@ -189,7 +192,7 @@ func (x *GroupRule) GetRevision() uint64 {
 	return 0
 }
 
-// The groups of a namespace.
+// Internal: the groups of a namespace.
 type GroupRules struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Sorted by name.
@@ -253,7 +256,7 @@ func (x *GroupRules) GetIsAdopted() bool {
 	return false
 }
 
-// Brings a copy of a namespace's groups up to date. Revisions come from one counter of the cluster.
+// Internal: brings a copy of a namespace's groups up to date. Revisions come from one counter of the cluster.
 type GroupRulesUpdate struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// It applies to a copy of this revision, or of a later one. 0: to any.
@@ -261,7 +264,8 @@ type GroupRulesUpdate struct {
 	// The new revision, with only the rules that have changed after `base`.
 	Changed *GroupRules `protobuf:"bytes,2,opt,name=changed,proto3" json:"changed,omitempty"`
 	// Rules that are neither in `changed` nor named in `kept` are dropped.
-	Prunes        bool     `protobuf:"varint,3,opt,name=prunes,proto3" json:"prunes,omitempty"`
+	Prunes bool `protobuf:"varint,3,opt,name=prunes,proto3" json:"prunes,omitempty"`
+	// With `prunes`: the names of the unchanged rules.
 	Kept          []string `protobuf:"bytes,4,rep,name=kept,proto3" json:"kept,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -325,9 +329,11 @@ func (x *GroupRulesUpdate) GetKept() []string {
 	return nil
 }
 
+// Internal: see GroupStore.
 type GroupStoreGetRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace of the groups.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The revision of the caller's copy.
 	Known uint64 `protobuf:"varint,2,opt,name=known,proto3" json:"known,omitempty"`
 	// Answer once every shard has the groups.
@@ -387,6 +393,7 @@ func (x *GroupStoreGetRequest) GetConfirms() bool {
 	return false
 }
 
+// Internal: see GroupStore.
 type GroupStoreGetResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Absent if the copy is current.
@@ -432,9 +439,11 @@ func (x *GroupStoreGetResponse) GetUpdate() *GroupRulesUpdate {
 	return nil
 }
 
+// Internal: see GroupStore.
 type GroupStoreEditRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace of the groups.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// Each has the revision with which it was read, or 0 if it is new.
 	Rules []*GroupRule `protobuf:"bytes,2,rep,name=rules,proto3" json:"rules,omitempty"`
 	// Check, but store nothing.
@@ -503,6 +512,7 @@ func (x *GroupStoreEditRequest) GetHome() uint32 {
 	return 0
 }
 
+// Internal: see GroupStore.
 type GroupStoreEditResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// False: another edit has changed one of the rules, and nothing was stored.
@@ -552,10 +562,12 @@ func (x *GroupStoreEditResponse) GetIsCurrent() bool {
 type GroupRule_Change struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in DeviceRecord.Mark.
-	Id      uint64 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	Id uint64 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The rollout's name.
 	Rollout string `protobuf:"bytes,2,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	// A JSON merge patch.
-	Patch string                 `protobuf:"bytes,3,opt,name=patch,proto3" json:"patch,omitempty"`
+	Patch string `protobuf:"bytes,3,opt,name=patch,proto3" json:"patch,omitempty"`
+	// For whom the change counts.
 	State GroupRule_Change_State `protobuf:"varint,4,opt,name=state,proto3,enum=holdfast.v1.GroupRule_Change_State" json:"state,omitempty"`
 	// The group's new priority, which counts only while the change is standing.
 	Priority      *int32 `protobuf:"zigzag32,5,opt,name=priority,proto3,oneof" json:"priority,omitempty"`

@@ -32,9 +32,9 @@ const (
 //
 // Internal: nodes call it at the leader of the placement group. It needs the role admin.
 type GroupStoreClient interface {
-	// Returns what the caller's copy of the groups lacks.
+	// Internal: returns what the caller's copy of the groups lacks.
 	Get(ctx context.Context, in *GroupStoreGetRequest, opts ...grpc.CallOption) (*GroupStoreGetResponse, error)
-	// Replaces rules, all or none.
+	// Internal: replaces rules, all or none.
 	Edit(ctx context.Context, in *GroupStoreEditRequest, opts ...grpc.CallOption) (*GroupStoreEditResponse, error)
 }
 
@@ -72,9 +72,9 @@ func (c *groupStoreClient) Edit(ctx context.Context, in *GroupStoreEditRequest, 
 //
 // Internal: nodes call it at the leader of the placement group. It needs the role admin.
 type GroupStoreServer interface {
-	// Returns what the caller's copy of the groups lacks.
+	// Internal: returns what the caller's copy of the groups lacks.
 	Get(context.Context, *GroupStoreGetRequest) (*GroupStoreGetResponse, error)
-	// Replaces rules, all or none.
+	// Internal: replaces rules, all or none.
 	Edit(context.Context, *GroupStoreEditRequest) (*GroupStoreEditResponse, error)
 	mustEmbedUnimplementedGroupStoreServer()
 }

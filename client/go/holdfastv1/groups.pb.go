@@ -23,6 +23,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// A group: its members, and the defaults that they get.
 type DeviceGroup struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Follows the same rules as a namespace name.
@@ -34,7 +35,8 @@ type DeviceGroup struct {
 	AllDevices bool `protobuf:"varint,3,opt,name=all_devices,json=allDevices,proto3" json:"all_devices,omitempty"`
 	// If two groups give a device the same field, the one with the higher priority wins. Default: 0.
 	Priority int32 `protobuf:"zigzag32,4,opt,name=priority,proto3" json:"priority,omitempty"`
-	// The defaults, as a JSON object without null and without empty objects.
+	// The defaults, as a JSON object inside a string: in grpcurl, "values": "{\"mode\": \"eco\"}". It has no null and no
+	// empty objects.
 	Values string `protobuf:"bytes,5,opt,name=values,proto3" json:"values,omitempty"`
 	// In responses: the changes that only some members have, oldest first.
 	Candidates []*DeviceGroupCandidate `protobuf:"bytes,6,rep,name=candidates,proto3" json:"candidates,omitempty"`
@@ -123,6 +125,7 @@ func (x *DeviceGroup) GetNumber() uint64 {
 	return 0
 }
 
+// A change of a group's values that only some members have.
 type DeviceGroupCandidate struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of its rollout.
@@ -189,7 +192,8 @@ func (x *DeviceGroupCandidate) GetAborted() bool {
 // What a call does to one group.
 type DeviceGroupDifference struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The group's name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Absent if the group is new.
 	Before *DeviceGroup `protobuf:"bytes,2,opt,name=before,proto3" json:"before,omitempty"`
 	// Absent if the group is deleted.
@@ -259,8 +263,9 @@ func (x *DeviceGroupDifference) GetRollout() *Rollout {
 }
 
 type GroupsListRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. Default: "default".
+	Namespace     string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -348,9 +353,11 @@ func (x *GroupsListResponse) GetGroups() []*DeviceGroup {
 }
 
 type GroupsGetRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. Default: "default".
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The group's name. Required.
+	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -400,8 +407,9 @@ func (x *GroupsGetRequest) GetName() string {
 }
 
 type GroupsGetResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         *DeviceGroup           `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The group.
+	Group         *DeviceGroup `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -444,8 +452,9 @@ func (x *GroupsGetResponse) GetGroup() *DeviceGroup {
 }
 
 type GroupsApplyRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. Default: "default".
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The groups as they should be. A group loses the values that are not given here. New ones are created in this order.
 	Groups []*DeviceGroup `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
 	// The canary, the rate and the other rules of the rollouts. Leave out `desired`, `selection`, `devices`, `standing`,
@@ -589,8 +598,9 @@ func (x *GroupsApplyResponse) GetUnchanged() uint32 {
 }
 
 type GroupsDeleteRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. Default: "default".
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// It may also name a group that the namespace does not know, whose values devices have kept, as after an import.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// Check and count, but store nothing.
@@ -660,7 +670,8 @@ func (x *GroupsDeleteRequest) GetRequestId() string {
 }
 
 type GroupsDeleteResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The deleted group, and the rollout that takes its values away.
 	Difference    *DeviceGroupDifference `protobuf:"bytes,1,opt,name=difference,proto3" json:"difference,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -29,14 +29,17 @@ type MirrorsFollowRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// `peer`, `incarnation` and `consumer_id` have the same meanings as in Mirror. All three are required, or only `peer`
-	// with `dry_run`.
-	Peer        string `protobuf:"bytes,2,opt,name=peer,proto3" json:"peer,omitempty"`
+	// As in Mirror. Required.
+	Peer string `protobuf:"bytes,2,opt,name=peer,proto3" json:"peer,omitempty"`
+	// As in Mirror. Required, except with `dry_run`.
 	Incarnation uint64 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	ConsumerId  uint64 `protobuf:"varint,4,opt,name=consumer_id,json=consumerId,proto3" json:"consumer_id,omitempty"`
-	// The hashing and unit settings of the source's Namespace. This namespace must have the same ones.
-	Hashed        bool   `protobuf:"varint,5,opt,name=hashed,proto3" json:"hashed,omitempty"`
-	UnitParts     uint32 `protobuf:"varint,6,opt,name=unit_parts,json=unitParts,proto3" json:"unit_parts,omitempty"`
+	// As in Mirror. Required, except with `dry_run`.
+	ConsumerId uint64 `protobuf:"varint,4,opt,name=consumer_id,json=consumerId,proto3" json:"consumer_id,omitempty"`
+	// The source's Namespace.hashed. This namespace must have the same.
+	Hashed bool `protobuf:"varint,5,opt,name=hashed,proto3" json:"hashed,omitempty"`
+	// The source's Namespace.unit_parts. This namespace must have the same.
+	UnitParts uint32 `protobuf:"varint,6,opt,name=unit_parts,json=unitParts,proto3" json:"unit_parts,omitempty"`
+	// The source's Namespace.unit_separator. This namespace must have the same.
 	UnitSeparator []byte `protobuf:"bytes,7,opt,name=unit_separator,json=unitSeparator,proto3" json:"unit_separator,omitempty"`
 	// If true, the call succeeds even if the namespace has keys, was promoted, or follows a different consumer. The copy
 	// then replaces all its keys, and reads are refused until it is complete.
@@ -1064,7 +1067,8 @@ func (x *MirrorsReadGroupsRequest) GetWithoutGroups() bool {
 type MirrorsReadGroupsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// It changes whenever the groups do. The revisions of two clusters cannot be compared.
-	Revision      uint64      `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The groups, to pass to CopyGroups.
 	Groups        *GroupRules `protobuf:"bytes,2,opt,name=groups,proto3" json:"groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

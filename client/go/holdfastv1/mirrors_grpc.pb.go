@@ -40,7 +40,7 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
-// and are safe to retry.
+// and are safe to retry. `holdfast mirror` and its worker take these steps for you:
 //
 //  1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
 //     `copies`. Then call Follow.
@@ -60,9 +60,9 @@ type MirrorsClient interface {
 	// This cluster cannot see the source, so you must check that the source is a different cluster and has no successor.
 	// With `overwrite`, first save any keys that you still need.
 	Follow(ctx context.Context, in *MirrorsFollowRequest, opts ...grpc.CallOption) (*MirrorsFollowResponse, error)
-	// Applies a page of changes from the source, however the namespace is sharded here. In ranges where a later page has
-	// already been applied, it changes nothing but still succeeds. Confirm a page at the source only after this call has
-	// succeeded.
+	// Internal: applies a page of changes from the source, however the namespace is sharded here. In ranges where a later
+	// page has already been applied, it changes nothing but still succeeds. Confirm a page at the source only after this
+	// call has succeeded.
 	//
 	// - CONDITION_FAILED with the field "role": the namespace is not a mirror.
 	// - CONDITION_FAILED with the field "consumer_id": the mirror follows a different consumer, or this cluster was
@@ -86,15 +86,17 @@ type MirrorsClient interface {
 	//
 	// Before you change or remove the successor, you must check that the current one does not accept writes.
 	SetSuccessor(ctx context.Context, in *MirrorsSetSuccessorRequest, opts ...grpc.CallOption) (*MirrorsSetSuccessorResponse, error)
-	// Tells a source that has `silence_ms` that its mirror is still following. Call it several times per `silence_ms`.
+	// Internal: tells a source that has `silence_ms` that its mirror is still following. Call it several times per
+	// `silence_ms`.
 	Renew(ctx context.Context, in *MirrorsRenewRequest, opts ...grpc.CallOption) (*MirrorsRenewResponse, error)
-	// Returns the revocations that apply to the namespace, and its settings for auditing.
+	// Internal: returns the revocations that apply to the namespace, and its settings for auditing.
 	ReadAccess(ctx context.Context, in *MirrorsReadAccessRequest, opts ...grpc.CallOption) (*MirrorsReadAccessResponse, error)
-	// Gives a mirror that follows the revocations and audit settings of its source. They stay in force after a promotion.
+	// Internal: gives a mirror that follows the revocations and audit settings of its source. They stay in force after a
+	// promotion.
 	CopyAccess(ctx context.Context, in *MirrorsCopyAccessRequest, opts ...grpc.CallOption) (*MirrorsCopyAccessResponse, error)
-	// Returns the namespace's groups of devices, with their values and changes.
+	// Internal: returns the namespace's groups of devices, with their values and changes.
 	ReadGroups(ctx context.Context, in *MirrorsReadGroupsRequest, opts ...grpc.CallOption) (*MirrorsReadGroupsResponse, error)
-	// Replaces the groups of a mirror that follows by those of its source. They take effect with a promotion.
+	// Internal: replaces the groups of a mirror that follows by those of its source. They take effect with a promotion.
 	CopyGroups(ctx context.Context, in *MirrorsCopyGroupsRequest, opts ...grpc.CallOption) (*MirrorsCopyGroupsResponse, error)
 }
 
@@ -211,7 +213,7 @@ func (c *mirrorsClient) CopyGroups(ctx context.Context, in *MirrorsCopyGroupsReq
 // for forward compatibility.
 //
 // Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
-// and are safe to retry.
+// and are safe to retry. `holdfast mirror` and its worker take these steps for you:
 //
 //  1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
 //     `copies`. Then call Follow.
@@ -231,9 +233,9 @@ type MirrorsServer interface {
 	// This cluster cannot see the source, so you must check that the source is a different cluster and has no successor.
 	// With `overwrite`, first save any keys that you still need.
 	Follow(context.Context, *MirrorsFollowRequest) (*MirrorsFollowResponse, error)
-	// Applies a page of changes from the source, however the namespace is sharded here. In ranges where a later page has
-	// already been applied, it changes nothing but still succeeds. Confirm a page at the source only after this call has
-	// succeeded.
+	// Internal: applies a page of changes from the source, however the namespace is sharded here. In ranges where a later
+	// page has already been applied, it changes nothing but still succeeds. Confirm a page at the source only after this
+	// call has succeeded.
 	//
 	// - CONDITION_FAILED with the field "role": the namespace is not a mirror.
 	// - CONDITION_FAILED with the field "consumer_id": the mirror follows a different consumer, or this cluster was
@@ -257,15 +259,17 @@ type MirrorsServer interface {
 	//
 	// Before you change or remove the successor, you must check that the current one does not accept writes.
 	SetSuccessor(context.Context, *MirrorsSetSuccessorRequest) (*MirrorsSetSuccessorResponse, error)
-	// Tells a source that has `silence_ms` that its mirror is still following. Call it several times per `silence_ms`.
+	// Internal: tells a source that has `silence_ms` that its mirror is still following. Call it several times per
+	// `silence_ms`.
 	Renew(context.Context, *MirrorsRenewRequest) (*MirrorsRenewResponse, error)
-	// Returns the revocations that apply to the namespace, and its settings for auditing.
+	// Internal: returns the revocations that apply to the namespace, and its settings for auditing.
 	ReadAccess(context.Context, *MirrorsReadAccessRequest) (*MirrorsReadAccessResponse, error)
-	// Gives a mirror that follows the revocations and audit settings of its source. They stay in force after a promotion.
+	// Internal: gives a mirror that follows the revocations and audit settings of its source. They stay in force after a
+	// promotion.
 	CopyAccess(context.Context, *MirrorsCopyAccessRequest) (*MirrorsCopyAccessResponse, error)
-	// Returns the namespace's groups of devices, with their values and changes.
+	// Internal: returns the namespace's groups of devices, with their values and changes.
 	ReadGroups(context.Context, *MirrorsReadGroupsRequest) (*MirrorsReadGroupsResponse, error)
-	// Replaces the groups of a mirror that follows by those of its source. They take effect with a promotion.
+	// Internal: replaces the groups of a mirror that follows by those of its source. They take effect with a promotion.
 	CopyGroups(context.Context, *MirrorsCopyGroupsRequest) (*MirrorsCopyGroupsResponse, error)
 	mustEmbedUnimplementedMirrorsServer()
 }

@@ -28,7 +28,8 @@ type Node_State int32
 const (
 	Node_STATE_UNSPECIFIED Node_State = 0
 	// The node answered within the election timeout.
-	Node_STATE_UP   Node_State = 1
+	Node_STATE_UP Node_State = 1
+	// It did not. It may be stopped, or cut off from the answering node.
 	Node_STATE_DOWN Node_State = 2
 )
 
@@ -130,9 +131,12 @@ type ReplicaStatus_Role int32
 
 const (
 	ReplicaStatus_ROLE_UNSPECIFIED ReplicaStatus_Role = 0
-	ReplicaStatus_ROLE_FOLLOWER    ReplicaStatus_Role = 1
-	ReplicaStatus_ROLE_CANDIDATE   ReplicaStatus_Role = 2
-	ReplicaStatus_ROLE_LEADER      ReplicaStatus_Role = 3
+	// It copies the log of a leader.
+	ReplicaStatus_ROLE_FOLLOWER ReplicaStatus_Role = 1
+	// It is asking for votes.
+	ReplicaStatus_ROLE_CANDIDATE ReplicaStatus_Role = 2
+	// It was elected. See also `has_quorum`.
+	ReplicaStatus_ROLE_LEADER ReplicaStatus_Role = 3
 	// It has stopped permanently; see `stopped_because`.
 	ReplicaStatus_ROLE_STOPPED ReplicaStatus_Role = 4
 )
@@ -186,9 +190,12 @@ type Plan_Kind int32
 
 const (
 	Plan_KIND_UNSPECIFIED Plan_Kind = 0
-	Plan_KIND_SPLIT       Plan_Kind = 1
-	Plan_KIND_MERGE       Plan_Kind = 2
-	Plan_KIND_MOVE        Plan_Kind = 3
+	// One shard becomes two.
+	Plan_KIND_SPLIT Plan_Kind = 1
+	// Two shards become one.
+	Plan_KIND_MERGE Plan_Kind = 2
+	// A shard gets other nodes, and a new id.
+	Plan_KIND_MOVE Plan_Kind = 3
 )
 
 // Enum value maps for Plan_Kind.
@@ -244,10 +251,12 @@ const (
 	Plan_PHASE_SEAL Plan_Phase = 2
 	// The new shards serve and are in the map. The old ones are removed when each new one has its own snapshot.
 	Plan_PHASE_RETIRE Plan_Phase = 3
-	Plan_PHASE_DONE   Plan_Phase = 4
+	// The plan has succeeded.
+	Plan_PHASE_DONE Plan_Phase = 4
 	// The plan is being cancelled.
 	Plan_PHASE_CANCELLING Plan_Phase = 5
-	Plan_PHASE_CANCELLED  Plan_Phase = 6
+	// The plan has ended without changing the shard map. `progress` says why.
+	Plan_PHASE_CANCELLED Plan_Phase = 6
 )
 
 // Enum value maps for Plan_Phase.
@@ -468,9 +477,11 @@ func (x *GetMapRequest) GetNamespace() string {
 }
 
 type GetMapResponse struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Map       *ShardMap              `protobuf:"bytes,2,opt,name=map,proto3" json:"map,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the cluster.
+	ClusterId string `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// The shards, with their replicas and leaders.
+	Map *ShardMap `protobuf:"bytes,2,opt,name=map,proto3" json:"map,omitempty"`
 	// The placement group, as far as the answering node knows. Its namespace is empty, and its leader is 0 if this node
 	// does not know it.
 	Placement     *Shard `protobuf:"bytes,3,opt,name=placement,proto3" json:"placement,omitempty"`
@@ -567,7 +578,8 @@ func (*ListNodesRequest) Descriptor() ([]byte, []int) {
 
 type ListNodesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Nodes []*Node                `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// All nodes of the cluster.
+	Nodes []*Node `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// Human-readable warnings from the answering node, such as an unfinished restore, stale permissions or a failing
 	// audit log.
 	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
@@ -622,13 +634,15 @@ func (x *ListNodesResponse) GetWarnings() []string {
 // A node of the cluster.
 type Node struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The node's id.
+	Id uint32 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	// gRPC address, HOST:PORT.
 	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
 	// The HTTP address for /metrics, /healthz and /readyz, HOST:PORT. Empty if the answering node does not know it.
 	Http string `protobuf:"bytes,3,opt,name=http,proto3" json:"http,omitempty"`
 	// The node's failure domain. Empty if it is not set.
-	Zone  string     `protobuf:"bytes,4,opt,name=zone,proto3" json:"zone,omitempty"`
+	Zone string `protobuf:"bytes,4,opt,name=zone,proto3" json:"zone,omitempty"`
+	// Whether the answering node can reach it.
 	State Node_State `protobuf:"varint,5,opt,name=state,proto3,enum=holdfast.v1.Node_State" json:"state,omitempty"`
 	// The process id that the node reported. 0 if it is not known.
 	Pid uint32 `protobuf:"varint,6,opt,name=pid,proto3" json:"pid,omitempty"`
@@ -640,8 +654,9 @@ type Node struct {
 	// A random id that is created with the data directory, so a node that has lost its disk comes back with a different
 	// one. The placement group stores this and the following settings, and they are 0 or empty if the answering node has
 	// not received them yet.
-	Incarnation uint64            `protobuf:"fixed64,9,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	Labels      map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Incarnation uint64 `protobuf:"fixed64,9,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	// The labels that an operator has given the node.
+	Labels map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The node's relative share of bytes and leaders. 100 is normal, and with 0 it gets none.
 	Weight uint32 `protobuf:"varint,11,opt,name=weight,proto3" json:"weight,omitempty"`
 	// Until this time (ms since 1970), no replicas move to the node, and it is not replaced if it is down. 0 if it is not
@@ -1004,7 +1019,8 @@ func (x *NodeRuns) GetCrashes() uint64 {
 }
 
 type ListReplicasRequest struct {
-	state   protoimpl.MessageState      `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether to compute ReplicaStatus.digest. Default: no.
 	Digests ListReplicasRequest_Digests `protobuf:"varint,1,opt,name=digests,proto3,enum=holdfast.v1.ListReplicasRequest_Digests" json:"digests,omitempty"`
 	// Lists only the replicas of these groups. Default: all groups.
 	Groups []uint64 `protobuf:"varint,2,rep,packed,name=groups,proto3" json:"groups,omitempty"`
@@ -1090,7 +1106,8 @@ func (x *ListReplicasRequest) GetForStatus() bool {
 
 type ListReplicasResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Node  uint32                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The answering node.
+	Node uint32 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
 	// Replicas of shards.
 	Replicas []*ReplicaStatus `protobuf:"bytes,2,rep,name=replicas,proto3" json:"replicas,omitempty"`
 	// The node's replica of the placement group, if it has one. It can have two while the group moves. These replicas
@@ -1101,8 +1118,9 @@ type ListReplicasResponse struct {
 	Problems []string `protobuf:"bytes,4,rep,name=problems,proto3" json:"problems,omitempty"`
 	// Human-readable problems of this node alone, by Finding.kind, such as a full disk or a certificate that expires
 	// soon.
-	OwnProblems map[string]string             `protobuf:"bytes,5,rep,name=own_problems,json=ownProblems,proto3" json:"own_problems,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Figures     *ListReplicasResponse_Figures `protobuf:"bytes,6,opt,name=figures,proto3" json:"figures,omitempty"`
+	OwnProblems map[string]string `protobuf:"bytes,5,rep,name=own_problems,json=ownProblems,proto3" json:"own_problems,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// With `for_status`: the node's statistics.
+	Figures *ListReplicasResponse_Figures `protobuf:"bytes,6,opt,name=figures,proto3" json:"figures,omitempty"`
 	// As in ListHotKeys, but at most 20 per namespace.
 	HotKeys []*HotKey `protobuf:"bytes,7,rep,name=hot_keys,json=hotKeys,proto3" json:"hot_keys,omitempty"`
 	// As in Node.
@@ -1237,33 +1255,45 @@ func (x *ListReplicasResponse) GetRuns() *NodeRuns {
 
 // State of a replica.
 type ReplicaStatus struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Shard         *Shard                 `protobuf:"bytes,1,opt,name=shard,proto3" json:"shard,omitempty"`
-	Role          ReplicaStatus_Role     `protobuf:"varint,2,opt,name=role,proto3,enum=holdfast.v1.ReplicaStatus_Role" json:"role,omitempty"`
-	Term          uint64                 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
-	CommitIndex   uint64                 `protobuf:"varint,4,opt,name=commit_index,json=commitIndex,proto3" json:"commit_index,omitempty"`
-	AppliedIndex  uint64                 `protobuf:"varint,5,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	LastIndex     uint64                 `protobuf:"varint,6,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
-	DurableIndex  uint64                 `protobuf:"varint,7,opt,name=durable_index,json=durableIndex,proto3" json:"durable_index,omitempty"`
-	SnapshotIndex uint64                 `protobuf:"varint,8,opt,name=snapshot_index,json=snapshotIndex,proto3" json:"snapshot_index,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The shard, as this replica knows it.
+	Shard *Shard `protobuf:"bytes,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	// The replica's role in its Raft group.
+	Role ReplicaStatus_Role `protobuf:"varint,2,opt,name=role,proto3,enum=holdfast.v1.ReplicaStatus_Role" json:"role,omitempty"`
+	// Its Raft term, which rises with each election.
+	Term uint64 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
+	// The last log entry that it knows to be committed.
+	CommitIndex uint64 `protobuf:"varint,4,opt,name=commit_index,json=commitIndex,proto3" json:"commit_index,omitempty"`
+	// The last log entry that it has applied to its keys.
+	AppliedIndex uint64 `protobuf:"varint,5,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	// The last entry of its log.
+	LastIndex uint64 `protobuf:"varint,6,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
+	// The last log entry that is safely on its disk.
+	DurableIndex uint64 `protobuf:"varint,7,opt,name=durable_index,json=durableIndex,proto3" json:"durable_index,omitempty"`
+	// The last log entry that its snapshot includes.
+	SnapshotIndex uint64 `protobuf:"varint,8,opt,name=snapshot_index,json=snapshotIndex,proto3" json:"snapshot_index,omitempty"`
 	// Whether a quorum has confirmed the leader within the election timeout. A follower reports what the leader last told
 	// it.
 	HasQuorum bool `protobuf:"varint,9,opt,name=has_quorum,json=hasQuorum,proto3" json:"has_quorum,omitempty"`
 	// A hex digest of the keys and values at `applied_index`. Empty if it was not requested or is not ready, which does
 	// not indicate a problem.
-	Digest   string `protobuf:"bytes,10,opt,name=digest,proto3" json:"digest,omitempty"`
+	Digest string `protobuf:"bytes,10,opt,name=digest,proto3" json:"digest,omitempty"`
+	// The shard's revision at `applied_index`.
 	Revision uint64 `protobuf:"varint,11,opt,name=revision,proto3" json:"revision,omitempty"`
-	Keys     uint64 `protobuf:"varint,12,opt,name=keys,proto3" json:"keys,omitempty"`
+	// The number of its keys.
+	Keys uint64 `protobuf:"varint,12,opt,name=keys,proto3" json:"keys,omitempty"`
 	// The size in bytes. Each key counts as len(key) + len(value) + 64.
-	Bytes          uint64 `protobuf:"varint,13,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Bytes uint64 `protobuf:"varint,13,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// With ROLE_STOPPED, a human-readable reason.
 	StoppedBecause string `protobuf:"bytes,14,opt,name=stopped_because,json=stoppedBecause,proto3" json:"stopped_because,omitempty"`
 	// Keys evicted to stay within the budget, since this node started.
 	Evicted uint64 `protobuf:"varint,15,opt,name=evicted,proto3" json:"evicted,omitempty"`
 	// True while the replica is still applying its log after a start or an election, so it may have far fewer keys than
 	// its shard.
 	IsCatchingUp bool `protobuf:"varint,16,opt,name=is_catching_up,json=isCatchingUp,proto3" json:"is_catching_up,omitempty"`
-	// The parts of `keys` and `bytes` that cannot be evicted.
-	KeptKeys      uint64 `protobuf:"varint,17,opt,name=kept_keys,json=keptKeys,proto3" json:"kept_keys,omitempty"`
+	// The part of `keys` that cannot be evicted.
+	KeptKeys uint64 `protobuf:"varint,17,opt,name=kept_keys,json=keptKeys,proto3" json:"kept_keys,omitempty"`
+	// The part of `bytes` that cannot be evicted.
 	KeptBytes     uint64 `protobuf:"varint,18,opt,name=kept_bytes,json=keptBytes,proto3" json:"kept_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1506,14 +1536,18 @@ func (x *ListHotKeysResponse) GetKeys() []*HotKey {
 	return nil
 }
 
+// A key that is requested very often.
 type HotKey struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Group     uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key's namespace.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The id of the key's shard.
+	Group uint64 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
 	// The key. Empty if the caller lacks permission to read it.
 	Key []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	// Estimated from samples.
-	ReadsPerS     uint64 `protobuf:"varint,4,opt,name=reads_per_s,json=readsPerS,proto3" json:"reads_per_s,omitempty"`
+	ReadsPerS uint64 `protobuf:"varint,4,opt,name=reads_per_s,json=readsPerS,proto3" json:"reads_per_s,omitempty"`
+	// Estimated from samples.
 	WritesPerS    uint64 `protobuf:"varint,5,opt,name=writes_per_s,json=writesPerS,proto3" json:"writes_per_s,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1585,8 +1619,9 @@ func (x *HotKey) GetWritesPerS() uint64 {
 }
 
 type GetNamespaceFiguresRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the namespace.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1685,15 +1720,17 @@ func (x *GetNamespaceFiguresResponse) GetLatencyBoundsS() []float64 {
 // One node's statistics for a namespace.
 type NodeFigures struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Node  uint32                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The node's id.
+	Node uint32 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
 	// A human-readable reason why the node returned no statistics. Empty if it returned them.
 	Problem string `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`
 	// The counts since the node started or the namespace was created.
 	Total *NamespaceCounts `protobuf:"bytes,3,opt,name=total,proto3" json:"total,omitempty"`
 	// The value of `total` 10 to 15 s ago, or when counting began if that is later. Subtract it from `total` to get
 	// recent rates.
-	Earlier      *NamespaceCounts `protobuf:"bytes,4,opt,name=earlier,proto3" json:"earlier,omitempty"`
-	EarlierMsAgo uint64           `protobuf:"varint,5,opt,name=earlier_ms_ago,json=earlierMsAgo,proto3" json:"earlier_ms_ago,omitempty"`
+	Earlier *NamespaceCounts `protobuf:"bytes,4,opt,name=earlier,proto3" json:"earlier,omitempty"`
+	// The age of `earlier`, in ms.
+	EarlierMsAgo uint64 `protobuf:"varint,5,opt,name=earlier_ms_ago,json=earlierMsAgo,proto3" json:"earlier_ms_ago,omitempty"`
 	// The number of watches that are open now.
 	Watches uint64 `protobuf:"varint,6,opt,name=watches,proto3" json:"watches,omitempty"`
 	// Absent if none of the node's replicas has devices.
@@ -1783,11 +1820,14 @@ func (x *NodeFigures) GetIndex() *IndexFigures {
 
 // The index of devices in one node's replicas of a namespace.
 type IndexFigures struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	MemoryBytes uint64                 `protobuf:"varint,1,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
-	// The number of replicas whose index is complete, is being built, or was dropped for lack of memory.
-	Ready         uint32 `protobuf:"varint,2,opt,name=ready,proto3" json:"ready,omitempty"`
-	Building      uint32 `protobuf:"varint,3,opt,name=building,proto3" json:"building,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The memory that the index takes, in bytes.
+	MemoryBytes uint64 `protobuf:"varint,1,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	// The number of replicas whose index is complete.
+	Ready uint32 `protobuf:"varint,2,opt,name=ready,proto3" json:"ready,omitempty"`
+	// The number of replicas whose index is being built.
+	Building uint32 `protobuf:"varint,3,opt,name=building,proto3" json:"building,omitempty"`
+	// The number of replicas whose index was dropped for lack of memory.
 	Dropped       uint32 `protobuf:"varint,4,opt,name=dropped,proto3" json:"dropped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1851,22 +1891,27 @@ func (x *IndexFigures) GetDropped() uint32 {
 	return 0
 }
 
+// The counters of a namespace on one node.
 type NamespaceCounts struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The number of completed reads and writes in each latency bucket.
-	Reads  []uint64 `protobuf:"varint,1,rep,packed,name=reads,proto3" json:"reads,omitempty"`
+	// The number of completed reads in each latency bucket.
+	Reads []uint64 `protobuf:"varint,1,rep,packed,name=reads,proto3" json:"reads,omitempty"`
+	// The number of completed writes in each latency bucket.
 	Writes []uint64 `protobuf:"varint,2,rep,packed,name=writes,proto3" json:"writes,omitempty"`
 	// The size of read results, in bytes.
 	ReadBytes uint64 `protobuf:"varint,3,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
 	// The size of write requests, in bytes.
 	WriteBytes uint64 `protobuf:"varint,4,opt,name=write_bytes,json=writeBytes,proto3" json:"write_bytes,omitempty"`
-	// Gets that found their key, and those that did not.
-	Hits   uint64 `protobuf:"varint,5,opt,name=hits,proto3" json:"hits,omitempty"`
+	// Gets that found their key.
+	Hits uint64 `protobuf:"varint,5,opt,name=hits,proto3" json:"hits,omitempty"`
+	// Gets that did not find their key.
 	Misses uint64 `protobuf:"varint,6,opt,name=misses,proto3" json:"misses,omitempty"`
-	// The numbers of evicted and of expired keys.
-	Evictions uint64                      `protobuf:"varint,7,opt,name=evictions,proto3" json:"evictions,omitempty"`
-	Expiries  uint64                      `protobuf:"varint,8,opt,name=expiries,proto3" json:"expiries,omitempty"`
-	Refusals  []*NamespaceCounts_Refusals `protobuf:"bytes,9,rep,name=refusals,proto3" json:"refusals,omitempty"`
+	// The number of evicted keys.
+	Evictions uint64 `protobuf:"varint,7,opt,name=evictions,proto3" json:"evictions,omitempty"`
+	// The number of expired keys.
+	Expiries uint64 `protobuf:"varint,8,opt,name=expiries,proto3" json:"expiries,omitempty"`
+	// The failed operations, by cause.
+	Refusals []*NamespaceCounts_Refusals `protobuf:"bytes,9,rep,name=refusals,proto3" json:"refusals,omitempty"`
 	// The evictions, by what was full: budget, limits.bytes, limits.keys, node_memory or node_disk.
 	EvictionsByCause map[string]uint64 `protobuf:"bytes,10,rep,name=evictions_by_cause,json=evictionsByCause,proto3" json:"evictions_by_cause,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields    protoimpl.UnknownFields
@@ -1975,7 +2020,8 @@ func (x *NamespaceCounts) GetEvictionsByCause() map[string]uint64 {
 
 type GetReadSampleRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The name of the namespace.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The node whose sample to return. Default: the answering node.
 	Node          uint32 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2084,13 +2130,15 @@ func (x *GetReadSampleResponse) GetIsCut() bool {
 // threshold of its shard.
 type SampleChunk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The time span of the chunk, in ms since 1970 by the shards' clocks.
+	// When the chunk began, in ms since 1970 by the shards' clocks.
 	BeganMs uint64 `protobuf:"varint,1,opt,name=began_ms,json=beganMs,proto3" json:"began_ms,omitempty"`
+	// When it ended.
 	EndedMs uint64 `protobuf:"varint,2,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
 	// True if the node sampled no keys during this time, to limit its work.
 	IsPaused bool `protobuf:"varint,3,opt,name=is_paused,json=isPaused,proto3" json:"is_paused,omitempty"`
-	// The hits and misses of all keys, whether sampled or not.
-	Hits   uint64 `protobuf:"varint,4,opt,name=hits,proto3" json:"hits,omitempty"`
+	// The hits of all keys, whether sampled or not.
+	Hits uint64 `protobuf:"varint,4,opt,name=hits,proto3" json:"hits,omitempty"`
+	// The misses of all keys, whether sampled or not.
 	Misses uint64 `protobuf:"varint,5,opt,name=misses,proto3" json:"misses,omitempty"`
 	// The sampled shards, by id. A shard with plenty of room is not sampled.
 	Shards map[uint64]*SampledShard `protobuf:"bytes,6,rep,name=shards,proto3" json:"shards,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -2186,10 +2234,13 @@ type SampledShard struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1..65521.
 	Threshold uint64 `protobuf:"varint,1,opt,name=threshold,proto3" json:"threshold,omitempty"`
-	Keys      uint64 `protobuf:"varint,2,opt,name=keys,proto3" json:"keys,omitempty"`
-	Bytes     uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// The number of its keys.
+	Keys uint64 `protobuf:"varint,2,opt,name=keys,proto3" json:"keys,omitempty"`
+	// The size of its keys, as the budget counts it.
+	Bytes uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// The size at which the shard starts to evict, because of its budget or its share of a namespace limit.
 	CapacityBytes uint64 `protobuf:"varint,4,opt,name=capacity_bytes,json=capacityBytes,proto3" json:"capacity_bytes,omitempty"`
+	// Its revision.
 	Revision      uint64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2262,7 +2313,8 @@ func (x *SampledShard) GetRevision() uint64 {
 
 type TransferLeaderRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// The id of the shard, or of the placement group.
+	Group uint64 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
 	// The node that should become the leader. Default: the follower that is most up to date.
 	ToNode uint32 `protobuf:"varint,2,opt,name=to_node,json=toNode,proto3" json:"to_node,omitempty"`
 	// How long to wait, in ms. Default: 5000.
@@ -2413,9 +2465,11 @@ func (x *WatchMapRequest) GetNamespace() string {
 }
 
 type WatchMapResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Map           *ShardMap              `protobuf:"bytes,2,opt,name=map,proto3" json:"map,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the cluster.
+	ClusterId string `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// The shards, with their replicas.
+	Map           *ShardMap `protobuf:"bytes,2,opt,name=map,proto3" json:"map,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2466,7 +2520,8 @@ func (x *WatchMapResponse) GetMap() *ShardMap {
 
 type SplitShardRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// The shard's id.
+	Group uint64 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
 	// Types that are valid to be assigned to Where:
 	//
 	//	*SplitShardRequest_Key
@@ -2474,8 +2529,9 @@ type SplitShardRequest struct {
 	//	*SplitShardRequest_ByLoad
 	//	*SplitShardRequest_Place
 	//	*SplitShardRequest_KeyText
-	Where         isSplitShardRequest_Where `protobuf_oneof:"where"`
-	DryRun        bool                      `protobuf:"varint,5,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	Where isSplitShardRequest_Where `protobuf_oneof:"where"`
+	// If true, the call returns what it would do, and changes nothing.
+	DryRun        bool `protobuf:"varint,5,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2618,10 +2674,12 @@ func (*SplitShardRequest_KeyText) isSplitShardRequest_Where() {}
 
 type MergeShardsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The two shards, which must be adjacent. Their order does not matter.
-	Group         uint64 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	Other         uint64 `protobuf:"varint,2,opt,name=other,proto3" json:"other,omitempty"`
-	DryRun        bool   `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// The id of one shard.
+	Group uint64 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// The id of its neighbour, on either side.
+	Other uint64 `protobuf:"varint,2,opt,name=other,proto3" json:"other,omitempty"`
+	// If true, the call returns what it would do, and changes nothing.
+	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2679,7 +2737,8 @@ func (x *MergeShardsRequest) GetDryRun() bool {
 
 type MoveShardRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// The id of the shard, or of the placement group.
+	Group uint64 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
 	// The nodes to move the shard to, of which the first becomes the leader. To move a single replica, leave this empty
 	// and set `from_node` and `to_node`. A list that would reduce the shard below its namespace's `replicas`, or the
 	// placement group below three, is refused with INVALID.
@@ -2687,8 +2746,9 @@ type MoveShardRequest struct {
 	// The node to move a replica from.
 	FromNode uint32 `protobuf:"varint,3,opt,name=from_node,json=fromNode,proto3" json:"from_node,omitempty"`
 	// The node to move that replica to.
-	ToNode        uint32 `protobuf:"varint,4,opt,name=to_node,json=toNode,proto3" json:"to_node,omitempty"`
-	DryRun        bool   `protobuf:"varint,5,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	ToNode uint32 `protobuf:"varint,4,opt,name=to_node,json=toNode,proto3" json:"to_node,omitempty"`
+	// If true, the call returns what it would do, and changes nothing.
+	DryRun        bool `protobuf:"varint,5,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2813,8 +2873,9 @@ func (x *ListPlansRequest) GetLimit() uint32 {
 }
 
 type ListPlansResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Plans         []*Plan                `protobuf:"bytes,1,rep,name=plans,proto3" json:"plans,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The plans.
+	Plans         []*Plan `protobuf:"bytes,1,rep,name=plans,proto3" json:"plans,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2857,8 +2918,9 @@ func (x *ListPlansResponse) GetPlans() []*Plan {
 }
 
 type GetPlanRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The plan's id.
+	Id            uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2901,8 +2963,9 @@ func (x *GetPlanRequest) GetId() uint64 {
 }
 
 type CancelPlanRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The plan's id.
+	Id            uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3181,9 +3244,12 @@ func (x *CancelPlanResponse) GetPlan() *Plan {
 // A split, merge or move, from the request to its end.
 type Plan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Kind  Plan_Kind              `protobuf:"varint,2,opt,name=kind,proto3,enum=holdfast.v1.Plan_Kind" json:"kind,omitempty"`
-	Phase Plan_Phase             `protobuf:"varint,3,opt,name=phase,proto3,enum=holdfast.v1.Plan_Phase" json:"phase,omitempty"`
+	// The plan's id. 0 after a dry run.
+	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// What the plan does.
+	Kind Plan_Kind `protobuf:"varint,2,opt,name=kind,proto3,enum=holdfast.v1.Plan_Kind" json:"kind,omitempty"`
+	// How far it has come.
+	Phase Plan_Phase `protobuf:"varint,3,opt,name=phase,proto3,enum=holdfast.v1.Plan_Phase" json:"phase,omitempty"`
 	// The shards that the plan replaces, as they were.
 	Sources []*Shard `protobuf:"bytes,4,rep,name=sources,proto3" json:"sources,omitempty"`
 	// The shards that the plan creates.
@@ -3191,7 +3257,8 @@ type Plan struct {
 	// Why the plan exists: who requested it, or which policy proposed it and with what measurements.
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	// A human-readable description of what the plan is waiting for, or why it was cancelled.
-	Progress  string `protobuf:"bytes,7,opt,name=progress,proto3" json:"progress,omitempty"`
+	Progress string `protobuf:"bytes,7,opt,name=progress,proto3" json:"progress,omitempty"`
+	// When the plan began, in ms since 1970.
 	CreatedMs uint64 `protobuf:"varint,8,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
 	// When the plan ended, in ms since 1970. 0 while it is in progress.
 	EndedMs       uint64 `protobuf:"varint,9,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
@@ -3348,9 +3415,10 @@ func (x *InitClusterRequest) GetRestore() bool {
 
 type InitClusterResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The cluster name and the sorted seeds from the node's configuration.
-	ClusterId string   `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Seeds     []string `protobuf:"bytes,2,rep,name=seeds,proto3" json:"seeds,omitempty"`
+	// The cluster's name in the node's configuration.
+	ClusterId string `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// The seeds in the node's configuration, sorted.
+	Seeds []string `protobuf:"bytes,2,rep,name=seeds,proto3" json:"seeds,omitempty"`
 	// The address that this node advertises.
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
 	// A random id that is chosen when the node's process starts.
@@ -3417,17 +3485,23 @@ func (x *InitClusterResponse) GetIncarnation() uint64 {
 	return 0
 }
 
+// Internal: see Placement.JoinCluster.
 type JoinClusterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Addresses at which the node will serve gRPC and HTTP, HOST:PORT.
-	Address string            `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	Http    string            `protobuf:"bytes,2,opt,name=http,proto3" json:"http,omitempty"`
-	Zone    string            `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
-	Labels  map[string]string `protobuf:"bytes,4,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The address at which the node will serve gRPC, HOST:PORT.
+	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	// The address at which it will serve HTTP.
+	Http string `protobuf:"bytes,2,opt,name=http,proto3" json:"http,omitempty"`
+	// As in Node.
+	Zone string `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
+	// As in Node.
+	Labels map[string]string `protobuf:"bytes,4,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The node's weight, as in Node. Default: 100.
-	Weight      uint32 `protobuf:"varint,5,opt,name=weight,proto3" json:"weight,omitempty"`
+	Weight uint32 `protobuf:"varint,5,opt,name=weight,proto3" json:"weight,omitempty"`
+	// As in Node.
 	Incarnation uint64 `protobuf:"fixed64,6,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	Version     string `protobuf:"bytes,7,opt,name=version,proto3" json:"version,omitempty"`
+	// As in Node.
+	Version string `protobuf:"bytes,7,opt,name=version,proto3" json:"version,omitempty"`
 	// The highest feature level that the node's version supports. It must not be below the cluster's.
 	ProgramLevel uint32 `protobuf:"varint,8,opt,name=program_level,json=programLevel,proto3" json:"program_level,omitempty"`
 	// As in Node.
@@ -3560,20 +3634,24 @@ func (x *JoinClusterRequest) GetConfirmsAddress() bool {
 	return false
 }
 
+// Internal: see Placement.JoinCluster.
 type JoinClusterResponse struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the cluster.
+	ClusterId string `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// The node's id from now on.
 	Node uint32 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
 	// All nodes of the cluster, including this one.
-	Nodes []*Node   `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	Map   *ShardMap `protobuf:"bytes,4,opt,name=map,proto3" json:"map,omitempty"`
+	Nodes []*Node `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// The shard map.
+	Map *ShardMap `protobuf:"bytes,4,opt,name=map,proto3" json:"map,omitempty"`
 	// Nodes with a replica of the placement group.
 	Placement []*Replica `protobuf:"bytes,5,rep,name=placement,proto3" json:"placement,omitempty"`
 	// The id of the placement group.
 	PlacementGroup uint64 `protobuf:"varint,6,opt,name=placement_group,json=placementGroup,proto3" json:"placement_group,omitempty"`
-	// The active feature level, and the incarnation of the cluster.
-	FeatureLevel  uint32 `protobuf:"varint,7,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
+	// The active feature level.
+	FeatureLevel uint32 `protobuf:"varint,7,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
+	// The cluster's incarnation (see Welcome).
 	Incarnation   uint64 `protobuf:"varint,8,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3666,13 +3744,17 @@ func (x *JoinClusterResponse) GetIncarnation() uint64 {
 }
 
 type AddNodeRequest struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Address string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	Zone    string                 `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
-	Labels  map[string]string      `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The gRPC address from which the node will join, HOST:PORT. Required.
+	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	// The node's failure domain. Default: none.
+	Zone string `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
+	// The node's labels.
+	Labels map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The node's weight, as in Node. Default: 100.
-	Weight        uint32 `protobuf:"varint,4,opt,name=weight,proto3" json:"weight,omitempty"`
-	DryRun        bool   `protobuf:"varint,5,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	Weight uint32 `protobuf:"varint,4,opt,name=weight,proto3" json:"weight,omitempty"`
+	// If true, the call returns what it would do, and changes nothing.
+	DryRun        bool `protobuf:"varint,5,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3744,15 +3826,22 @@ func (x *AddNodeRequest) GetDryRun() bool {
 
 type SetNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Node  uint32                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The node's id. Required.
+	Node uint32 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
 	// Cordons the node for this many ms from now. 0 ends the cordon.
-	CordonMs   *uint64           `protobuf:"varint,2,opt,name=cordon_ms,json=cordonMs,proto3,oneof" json:"cordon_ms,omitempty"`
-	Draining   *bool             `protobuf:"varint,3,opt,name=draining,proto3,oneof" json:"draining,omitempty"`
-	Weight     *uint32           `protobuf:"varint,4,opt,name=weight,proto3,oneof" json:"weight,omitempty"`
-	Zone       *string           `protobuf:"bytes,5,opt,name=zone,proto3,oneof" json:"zone,omitempty"`
-	SetLabels  map[string]string `protobuf:"bytes,6,rep,name=set_labels,json=setLabels,proto3" json:"set_labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	DropLabels []string          `protobuf:"bytes,7,rep,name=drop_labels,json=dropLabels,proto3" json:"drop_labels,omitempty"`
-	DryRun     bool              `protobuf:"varint,8,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	CordonMs *uint64 `protobuf:"varint,2,opt,name=cordon_ms,json=cordonMs,proto3,oneof" json:"cordon_ms,omitempty"`
+	// True moves all replicas off the node, and false ends that. If absent, the setting is left unchanged.
+	Draining *bool `protobuf:"varint,3,opt,name=draining,proto3,oneof" json:"draining,omitempty"`
+	// As in Node. If absent, the setting is left unchanged.
+	Weight *uint32 `protobuf:"varint,4,opt,name=weight,proto3,oneof" json:"weight,omitempty"`
+	// As in Node. If absent, the setting is left unchanged.
+	Zone *string `protobuf:"bytes,5,opt,name=zone,proto3,oneof" json:"zone,omitempty"`
+	// The labels to add or change.
+	SetLabels map[string]string `protobuf:"bytes,6,rep,name=set_labels,json=setLabels,proto3" json:"set_labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The names of the labels to remove.
+	DropLabels []string `protobuf:"bytes,7,rep,name=drop_labels,json=dropLabels,proto3" json:"drop_labels,omitempty"`
+	// If true, the call returns what it would do, and changes nothing.
+	DryRun bool `protobuf:"varint,8,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// Cordons the node even if stopping it would cost a shard its majority. If absent, it is false from feature level 9
 	// on, and true before.
 	Force         *bool `protobuf:"varint,9,opt,name=force,proto3,oneof" json:"force,omitempty"`
@@ -3860,7 +3949,8 @@ type CordonHostRequest struct {
 	// How long the cordon lasts. Required, and at most 30 days.
 	CordonMs uint64 `protobuf:"varint,2,opt,name=cordon_ms,json=cordonMs,proto3" json:"cordon_ms,omitempty"`
 	// Cordons the host even if stopping it would cost a shard its majority.
-	Force  bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
+	Force bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
+	// If true, the call returns what it would do, and changes nothing.
 	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// Also refuses while one of the host's own nodes is cordoned or draining, so that automation does not take over
 	// someone else's maintenance. After an unknown outcome, that cordon may be your own.
@@ -3936,7 +4026,8 @@ func (x *CordonHostRequest) GetExclusive() bool {
 
 type CordonHostResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Nodes []*Node                `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// The cordoned nodes.
+	Nodes []*Node `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// Names the shards that will be unavailable while the host is down: those that always depend on it, such as shards
 	// with one replica, and with `force` also the others. It also says if the host was cordoned or draining already.
 	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
@@ -3989,9 +4080,11 @@ func (x *CordonHostResponse) GetWarnings() []string {
 }
 
 type RemoveNodeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          uint32                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
-	DryRun        bool                   `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node's id. Required.
+	Node uint32 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	// If true, the call returns what it would do, and changes nothing.
+	DryRun        bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4042,7 +4135,8 @@ func (x *RemoveNodeRequest) GetDryRun() bool {
 
 type AddNodeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Node  *Node                  `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The registered node.
+	Node *Node `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	// A human-readable description of what changed or, with `dry_run`, would change.
 	Explanation   string `protobuf:"bytes,2,opt,name=explanation,proto3" json:"explanation,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4095,7 +4189,8 @@ func (x *AddNodeResponse) GetExplanation() string {
 
 type SetNodeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Node  *Node                  `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The node after the call.
+	Node *Node `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	// A human-readable description of what changed or, with `dry_run`, would change.
 	Explanation   string `protobuf:"bytes,2,opt,name=explanation,proto3" json:"explanation,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4148,7 +4243,8 @@ func (x *SetNodeResponse) GetExplanation() string {
 
 type RemoveNodeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Node  *Node                  `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The removed node.
+	Node *Node `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	// A human-readable description of what changed or, with `dry_run`, would change.
 	Explanation   string `protobuf:"bytes,2,opt,name=explanation,proto3" json:"explanation,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4202,7 +4298,8 @@ func (x *RemoveNodeResponse) GetExplanation() string {
 // A namespace and its policy.
 type Namespace struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The name of the namespace.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The memory budget of each shard, in bytes. Each key counts as len(key) + len(value) + 64. If 0, the default is
 	// used.
 	BudgetBytes uint64 `protobuf:"varint,2,opt,name=budget_bytes,json=budgetBytes,proto3" json:"budget_bytes,omitempty"`
@@ -4221,10 +4318,12 @@ type Namespace struct {
 	// shards evenly. In exchange, units are not in key order, and a scan, delete or watch of more than one unit involves
 	// every shard. This cannot be changed after the namespace is created.
 	Hashed bool `protobuf:"varint,8,opt,name=hashed,proto3" json:"hashed,omitempty"`
-	// Output only: the number of shards, and the number and size of their keys.
+	// Output only: the number of shards.
 	Shards uint32 `protobuf:"varint,9,opt,name=shards,proto3" json:"shards,omitempty"`
-	Keys   uint64 `protobuf:"varint,10,opt,name=keys,proto3" json:"keys,omitempty"`
-	Bytes  uint64 `protobuf:"varint,11,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// Output only: the number of keys. See `uncounted_shards`.
+	Keys uint64 `protobuf:"varint,10,opt,name=keys,proto3" json:"keys,omitempty"`
+	// Output only: the size of the keys, as the budget counts it. See `uncounted_shards`.
+	Bytes uint64 `protobuf:"varint,11,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// The number of shards that are missing from `keys`, `bytes` and the consumers' statistics, because they have no
 	// leader that reports to the placement group, or because the caller lacks permission to count them.
 	UncountedShards uint32 `protobuf:"varint,12,opt,name=uncounted_shards,json=uncountedShards,proto3" json:"uncounted_shards,omitempty"`
@@ -4548,14 +4647,16 @@ func (x *ListNamespacesResponse) GetIncarnation() uint64 {
 }
 
 type CreateNamespaceRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Namespace *Namespace             `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name and settings of the new namespace. Required.
+	Namespace *Namespace `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The initial number of shards. Default: 1. In a hashed namespace, the hash space is divided evenly between them. Any
 	// other namespace needs `cuts`.
 	Shards uint32 `protobuf:"varint,2,opt,name=shards,proto3" json:"shards,omitempty"`
 	// The keys at which to split the namespace into shards. In a hashed namespace, these are places of at most 8 bytes.
-	Cuts   [][]byte `protobuf:"bytes,3,rep,name=cuts,proto3" json:"cuts,omitempty"`
-	DryRun bool     `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	Cuts [][]byte `protobuf:"bytes,3,rep,name=cuts,proto3" json:"cuts,omitempty"`
+	// If true, the call returns what it would do, and changes nothing.
+	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// The cuts as UTF-8 text. Use it instead of `cuts`.
 	CutsText []string `protobuf:"bytes,5,rep,name=cuts_text,json=cutsText,proto3" json:"cuts_text,omitempty"`
 	// For a hashed namespace, instead of `shards`: creates one shard for each node that can currently take replicas, and
@@ -4638,13 +4739,19 @@ func (x *CreateNamespaceRequest) GetShardPerNode() bool {
 }
 
 type SetNamespaceRequest struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Name        string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	BudgetBytes *uint64                `protobuf:"varint,2,opt,name=budget_bytes,json=budgetBytes,proto3,oneof" json:"budget_bytes,omitempty"`
-	Eviction    Namespace_Eviction     `protobuf:"varint,3,opt,name=eviction,proto3,enum=holdfast.v1.Namespace_Eviction" json:"eviction,omitempty"`
-	StrictTtl   *bool                  `protobuf:"varint,4,opt,name=strict_ttl,json=strictTtl,proto3,oneof" json:"strict_ttl,omitempty"`
-	Replicas    *uint32                `protobuf:"varint,5,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
-	DryRun      bool                   `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the namespace.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// As in Namespace. If absent, the setting is left unchanged.
+	BudgetBytes *uint64 `protobuf:"varint,2,opt,name=budget_bytes,json=budgetBytes,proto3,oneof" json:"budget_bytes,omitempty"`
+	// As in Namespace. If absent, the setting is left unchanged.
+	Eviction Namespace_Eviction `protobuf:"varint,3,opt,name=eviction,proto3,enum=holdfast.v1.Namespace_Eviction" json:"eviction,omitempty"`
+	// As in Namespace. If absent, the setting is left unchanged.
+	StrictTtl *bool `protobuf:"varint,4,opt,name=strict_ttl,json=strictTtl,proto3,oneof" json:"strict_ttl,omitempty"`
+	// As in Namespace. If absent, the setting is left unchanged.
+	Replicas *uint32 `protobuf:"varint,5,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
+	// If true, the call returns what it would do, and changes nothing.
+	DryRun bool `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// The limits to set. Absent limits are left unchanged.
 	Limits *NamespaceLimits `protobuf:"bytes,7,opt,name=limits,proto3" json:"limits,omitempty"`
 	// The limits to remove, by field name, such as "bytes".
@@ -4657,8 +4764,9 @@ type SetNamespaceRequest struct {
 	// The name of a consumer to remove. This is refused while it has unconfirmed changes, unless you set
 	// `discard_changes`. Make sure that no job or mirror still needs the consumer, because that job would stop and miss
 	// all later changes.
-	DropConsumer   string `protobuf:"bytes,11,opt,name=drop_consumer,json=dropConsumer,proto3" json:"drop_consumer,omitempty"`
-	DiscardChanges bool   `protobuf:"varint,12,opt,name=discard_changes,json=discardChanges,proto3" json:"discard_changes,omitempty"`
+	DropConsumer string `protobuf:"bytes,11,opt,name=drop_consumer,json=dropConsumer,proto3" json:"drop_consumer,omitempty"`
+	// With `drop_consumer`: drops the consumer even if it has unconfirmed changes, which are then lost.
+	DiscardChanges bool `protobuf:"varint,12,opt,name=discard_changes,json=discardChanges,proto3" json:"discard_changes,omitempty"`
 	// As in Namespace. If absent, the setting is left unchanged.
 	Leases *bool `protobuf:"varint,13,opt,name=leases,proto3,oneof" json:"leases,omitempty"`
 	// As in Namespace. If absent, the setting is left unchanged.
@@ -4816,10 +4924,12 @@ func (x *SetNamespaceRequest) GetFromSource() bool {
 
 type DeleteNamespaceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The name of the namespace.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Must equal `name`, as a safeguard, because all keys are deleted.
-	Confirm       string `protobuf:"bytes,2,opt,name=confirm,proto3" json:"confirm,omitempty"`
-	DryRun        bool   `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	Confirm string `protobuf:"bytes,2,opt,name=confirm,proto3" json:"confirm,omitempty"`
+	// If true, the call returns what it would do, and changes nothing.
+	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4876,9 +4986,11 @@ func (x *DeleteNamespaceRequest) GetDryRun() bool {
 }
 
 type CreateNamespaceResponse struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Namespace   *Namespace             `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Explanation string                 `protobuf:"bytes,2,opt,name=explanation,proto3" json:"explanation,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The new namespace.
+	Namespace *Namespace `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// A human-readable description of what changed or, with `dry_run`, would change.
+	Explanation string `protobuf:"bytes,2,opt,name=explanation,proto3" json:"explanation,omitempty"`
 	// True if the node honoured the request's `shard_per_node`.
 	ShardPerNode  bool `protobuf:"varint,3,opt,name=shard_per_node,json=shardPerNode,proto3" json:"shard_per_node,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4937,9 +5049,11 @@ func (x *CreateNamespaceResponse) GetShardPerNode() bool {
 }
 
 type SetNamespaceResponse struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Namespace   *Namespace             `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Explanation string                 `protobuf:"bytes,2,opt,name=explanation,proto3" json:"explanation,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace after the call.
+	Namespace *Namespace `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// A human-readable description of what changed or, with `dry_run`, would change.
+	Explanation string `protobuf:"bytes,2,opt,name=explanation,proto3" json:"explanation,omitempty"`
 	// As in ListNamespacesResponse.
 	Incarnation   uint64 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4998,9 +5112,11 @@ func (x *SetNamespaceResponse) GetIncarnation() uint64 {
 }
 
 type DeleteNamespaceResponse struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Namespace   *Namespace             `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Explanation string                 `protobuf:"bytes,2,opt,name=explanation,proto3" json:"explanation,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The deleted namespace.
+	Namespace *Namespace `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// A human-readable description of what changed or, with `dry_run`, would change.
+	Explanation string `protobuf:"bytes,2,opt,name=explanation,proto3" json:"explanation,omitempty"`
 	// Always true, for clients of 0.7.0. New code need not read it.
 	KnowsJobs     bool `protobuf:"varint,3,opt,name=knows_jobs,json=knowsJobs,proto3" json:"knows_jobs,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5076,6 +5192,7 @@ type Planning struct {
 	// A shard is split if its node's event loop utilisation is above `busy_percent` (default 70) while another node's is
 	// below `idle_percent` (default 50).
 	BusyPercent uint32 `protobuf:"varint,7,opt,name=busy_percent,json=busyPercent,proto3" json:"busy_percent,omitempty"`
+	// See `busy_percent`. Default: 50.
 	IdlePercent uint32 `protobuf:"varint,8,opt,name=idle_percent,json=idlePercent,proto3" json:"idle_percent,omitempty"`
 	// How far a node's bytes and leaders may deviate from its fair share, in percent. Default: 10.
 	SkewPercent   uint32 `protobuf:"varint,9,opt,name=skew_percent,json=skewPercent,proto3" json:"skew_percent,omitempty"`
@@ -5213,12 +5330,15 @@ func (*GetPlanningRequest) Descriptor() ([]byte, []int) {
 }
 
 type SetPlanningRequest struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Pause  []Planning_Policy      `protobuf:"varint,1,rep,packed,name=pause,proto3,enum=holdfast.v1.Planning_Policy" json:"pause,omitempty"`
-	Resume []Planning_Policy      `protobuf:"varint,2,rep,packed,name=resume,proto3,enum=holdfast.v1.Planning_Policy" json:"resume,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The policies to pause.
+	Pause []Planning_Policy `protobuf:"varint,1,rep,packed,name=pause,proto3,enum=holdfast.v1.Planning_Policy" json:"pause,omitempty"`
+	// The policies to resume.
+	Resume []Planning_Policy `protobuf:"varint,2,rep,packed,name=resume,proto3,enum=holdfast.v1.Planning_Policy" json:"resume,omitempty"`
 	// The limits to change. Fields that are 0 are left unchanged.
-	Limits        *Planning `protobuf:"bytes,3,opt,name=limits,proto3" json:"limits,omitempty"`
-	DryRun        bool      `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	Limits *Planning `protobuf:"bytes,3,opt,name=limits,proto3" json:"limits,omitempty"`
+	// If true, the call returns what it would do, and changes nothing.
+	DryRun        bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5282,8 +5402,9 @@ func (x *SetPlanningRequest) GetDryRun() bool {
 }
 
 type GetPlanningResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Planning      *Planning              `protobuf:"bytes,1,opt,name=planning,proto3" json:"planning,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The planner's settings.
+	Planning      *Planning `protobuf:"bytes,1,opt,name=planning,proto3" json:"planning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5326,8 +5447,9 @@ func (x *GetPlanningResponse) GetPlanning() *Planning {
 }
 
 type SetPlanningResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Planning      *Planning              `protobuf:"bytes,1,opt,name=planning,proto3" json:"planning,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The planner's settings after the call.
+	Planning      *Planning `protobuf:"bytes,1,opt,name=planning,proto3" json:"planning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5461,12 +5583,16 @@ func (x *ExplainPlanningResponse) GetIdle() []string {
 
 // A step that the planner would take.
 type Proposal struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Policy Planning_Policy        `protobuf:"varint,1,opt,name=policy,proto3,enum=holdfast.v1.Planning_Policy" json:"policy,omitempty"`
-	Plan   *Plan                  `protobuf:"bytes,2,opt,name=plan,proto3" json:"plan,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The policy that proposes the step.
+	Policy Planning_Policy `protobuf:"varint,1,opt,name=policy,proto3,enum=holdfast.v1.Planning_Policy" json:"policy,omitempty"`
+	// The split, merge or move that it would start.
+	Plan *Plan `protobuf:"bytes,2,opt,name=plan,proto3" json:"plan,omitempty"`
 	// Instead of a plan, a transfer of this group's leadership to the node `transfer_to`. 0 if the proposal is a plan.
 	TransferGroup uint64 `protobuf:"varint,3,opt,name=transfer_group,json=transferGroup,proto3" json:"transfer_group,omitempty"`
-	TransferTo    uint32 `protobuf:"varint,4,opt,name=transfer_to,json=transferTo,proto3" json:"transfer_to,omitempty"`
+	// See `transfer_group`.
+	TransferTo uint32 `protobuf:"varint,4,opt,name=transfer_to,json=transferTo,proto3" json:"transfer_to,omitempty"`
+	// A human-readable reason for the step.
 	Why           string `protobuf:"bytes,5,opt,name=why,proto3" json:"why,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5574,8 +5700,9 @@ func (*GetUpgradeRequest) Descriptor() ([]byte, []int) {
 }
 
 type GetUpgradeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Upgrade       *Upgrade               `protobuf:"bytes,1,opt,name=upgrade,proto3" json:"upgrade,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The present state.
+	Upgrade       *Upgrade `protobuf:"bytes,1,opt,name=upgrade,proto3" json:"upgrade,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5709,16 +5836,18 @@ func (x *FinalizeUpgradeResponse) GetChanged() bool {
 
 // The feature levels of a cluster. A feature level is a set of formats and rules that older versions do not support.
 type Upgrade struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	ActiveLevel uint32                 `protobuf:"varint,1,opt,name=active_level,json=activeLevel,proto3" json:"active_level,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The feature level that the cluster uses now.
+	ActiveLevel uint32 `protobuf:"varint,1,opt,name=active_level,json=activeLevel,proto3" json:"active_level,omitempty"`
 	// The highest feature level that any node's version supports. If it equals `active_level`, there is nothing to
 	// finalize.
 	NextLevel uint32 `protobuf:"varint,2,opt,name=next_level,json=nextLevel,proto3" json:"next_level,omitempty"`
 	// Human-readable descriptions of what `next_level` adds.
 	Brings []string `protobuf:"bytes,3,rep,name=brings,proto3" json:"brings,omitempty"`
 	// Human-readable reasons why the upgrade cannot be finalized now. Empty if it can.
-	WaitsFor []string       `protobuf:"bytes,4,rep,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
-	Nodes    []*UpgradeNode `protobuf:"bytes,5,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	WaitsFor []string `protobuf:"bytes,4,rep,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
+	// The version of each node.
+	Nodes []*UpgradeNode `protobuf:"bytes,5,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// The shards that have not applied `active_level` yet. They do so as soon as they have a leader.
 	GroupsBehind []uint64 `protobuf:"varint,6,rep,packed,name=groups_behind,json=groupsBehind,proto3" json:"groups_behind,omitempty"`
 	// See Welcome.
@@ -5806,11 +5935,15 @@ func (x *Upgrade) GetIncarnation() uint64 {
 	return 0
 }
 
+// The version of one node.
 type UpgradeNode struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Id      uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Address string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	Up      bool                   `protobuf:"varint,3,opt,name=up,proto3" json:"up,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node's id.
+	Id uint32 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Its gRPC address, HOST:PORT.
+	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	// Whether it is up.
+	Up bool `protobuf:"varint,3,opt,name=up,proto3" json:"up,omitempty"`
 	// The version of Holdfast on the node. Empty if it is not known.
 	Version string `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
 	// The highest feature level that this version supports. Absent if it is not known.
@@ -5895,7 +6028,8 @@ func (x *UpgradeNode) GetStoredLevel() uint32 {
 
 // The statistics of each namespace that this node has served.
 type ListReplicasResponse_Figures struct {
-	state         protoimpl.MessageState  `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// By the name of the namespace.
 	Namespaces    map[string]*NodeFigures `protobuf:"bytes,1,rep,name=namespaces,proto3" json:"namespaces,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5944,7 +6078,8 @@ type NamespaceCounts_Refusals struct {
 	// The name of a Reason, such as BUSY.
 	Reason string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
 	// The field of NamespaceLimits that was reached. Empty if no limit was the cause.
-	Limit         string `protobuf:"bytes,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	Limit string `protobuf:"bytes,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	// The number of operations.
 	Count         uint64 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

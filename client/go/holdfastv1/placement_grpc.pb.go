@@ -57,6 +57,10 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Inspects and changes the layout of the cluster. You can call any node.
+//
+// A node forwards each change to the leader of the placement group. The leader answers only after a quorum has
+// confirmed its leadership, so it knows every change that was acknowledged earlier. Splits, merges and moves run in the
+// background as plans: the response identifies the plan, and GetPlan returns its progress.
 type PlacementClient interface {
 	// Returns the shard map, as the answering node knows it.
 	GetMap(ctx context.Context, in *GetMapRequest, opts ...grpc.CallOption) (*GetMapResponse, error)
@@ -98,8 +102,8 @@ type PlacementClient interface {
 	// refuses with CONDITION_FAILED. Nodes cannot detect a disk that is merely not mounted, so you must be sure that the
 	// cluster really is new.
 	InitCluster(ctx context.Context, in *InitClusterRequest, opts ...grpc.CallOption) (*InitClusterResponse, error)
-	// Called by a node that joins the cluster, and returns its id. A retry with the same incarnation gets the same
-	// answer.
+	// Internal: a node joins the cluster, and learns its id. A retry with the same incarnation gets the
+	// same answer.
 	JoinCluster(ctx context.Context, in *JoinClusterRequest, opts ...grpc.CallOption) (*JoinClusterResponse, error)
 	// Registers a node in advance, so that it gets these settings when it joins from this address.
 	AddNode(ctx context.Context, in *AddNodeRequest, opts ...grpc.CallOption) (*AddNodeResponse, error)
@@ -466,6 +470,10 @@ func (c *placementClient) FinalizeUpgrade(ctx context.Context, in *FinalizeUpgra
 // for forward compatibility.
 //
 // Inspects and changes the layout of the cluster. You can call any node.
+//
+// A node forwards each change to the leader of the placement group. The leader answers only after a quorum has
+// confirmed its leadership, so it knows every change that was acknowledged earlier. Splits, merges and moves run in the
+// background as plans: the response identifies the plan, and GetPlan returns its progress.
 type PlacementServer interface {
 	// Returns the shard map, as the answering node knows it.
 	GetMap(context.Context, *GetMapRequest) (*GetMapResponse, error)
@@ -507,8 +515,8 @@ type PlacementServer interface {
 	// refuses with CONDITION_FAILED. Nodes cannot detect a disk that is merely not mounted, so you must be sure that the
 	// cluster really is new.
 	InitCluster(context.Context, *InitClusterRequest) (*InitClusterResponse, error)
-	// Called by a node that joins the cluster, and returns its id. A retry with the same incarnation gets the same
-	// answer.
+	// Internal: a node joins the cluster, and learns its id. A retry with the same incarnation gets the
+	// same answer.
 	JoinCluster(context.Context, *JoinClusterRequest) (*JoinClusterResponse, error)
 	// Registers a node in advance, so that it gets these settings when it joins from this address.
 	AddNode(context.Context, *AddNodeRequest) (*AddNodeResponse, error)

@@ -24,18 +24,21 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// What a recovery does.
 type RecoveryPlan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The id to pass to ApplyRecovery. Empty if every group has a quorum, so there is nothing to recover.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// The nodes that do not answer. An address is empty if no surviving node knows it.
-	Lost      []*Replica `protobuf:"bytes,2,rep,name=lost,proto3" json:"lost,omitempty"`
+	Lost []*Replica `protobuf:"bytes,2,rep,name=lost,proto3" json:"lost,omitempty"`
+	// The nodes that answer.
 	Survivors []*Replica `protobuf:"bytes,3,rep,name=survivors,proto3" json:"survivors,omitempty"`
 	// The ranges that will get a new Raft group.
 	Ranges []*RecoveredRange `protobuf:"bytes,4,rep,name=ranges,proto3" json:"ranges,omitempty"`
 	// The number of shards that stay unchanged.
-	ShardsKept    uint32 `protobuf:"varint,5,opt,name=shards_kept,json=shardsKept,proto3" json:"shards_kept,omitempty"`
-	PlacementLost bool   `protobuf:"varint,6,opt,name=placement_lost,json=placementLost,proto3" json:"placement_lost,omitempty"`
+	ShardsKept uint32 `protobuf:"varint,5,opt,name=shards_kept,json=shardsKept,proto3" json:"shards_kept,omitempty"`
+	// True if the placement group has lost its quorum too.
+	PlacementLost bool `protobuf:"varint,6,opt,name=placement_lost,json=placementLost,proto3" json:"placement_lost,omitempty"`
 	// The newest version of the access table (users, roles and API tokens) that a surviving node has.
 	AccessVersion uint64 `protobuf:"varint,7,opt,name=access_version,json=accessVersion,proto3" json:"access_version,omitempty"`
 	// True if the recovery also raises the feature level, as FinalizeUpgrade does. It is still sent for clients of 0.7.0.
@@ -149,6 +152,7 @@ func (x *RecoveryPlan) GetAccessEnabled() bool {
 	return false
 }
 
+// A range of keys that gets a new Raft group.
 type RecoveredRange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The namespace and the range, with the group and the single replica that the keys are taken from. If the group is 0,
@@ -252,8 +256,9 @@ func (*GetRecoveryPlanRequest) Descriptor() ([]byte, []int) {
 }
 
 type GetRecoveryPlanResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Plan          *RecoveryPlan          `protobuf:"bytes,1,opt,name=plan,proto3" json:"plan,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What ApplyRecovery would do now.
+	Plan          *RecoveryPlan `protobuf:"bytes,1,opt,name=plan,proto3" json:"plan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -394,6 +399,7 @@ func (x *ApplyRecoveryResponse) GetPlan() *RecoveryPlan {
 	return nil
 }
 
+// Internal: see Recovery.StepRecovery.
 type StepRecoveryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// In the nodes' internal encoding.
@@ -439,6 +445,7 @@ func (x *StepRecoveryRequest) GetStep() []byte {
 	return nil
 }
 
+// Internal: see Recovery.StepRecovery.
 type StepRecoveryResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// In the nodes' internal encoding.

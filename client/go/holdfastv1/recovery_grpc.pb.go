@@ -31,7 +31,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// You can call any surviving node, which contacts the other nodes itself.
+// Serves `holdfast recover`, which restores service after a quorum was lost for good. You can call any surviving node,
+// which contacts the other nodes itself.
 type RecoveryClient interface {
 	// Shows what ApplyRecovery would do, without changing anything. Needs the MONITOR permission.
 	GetRecoveryPlan(ctx context.Context, in *GetRecoveryPlanRequest, opts ...grpc.CallOption) (*GetRecoveryPlanResponse, error)
@@ -39,7 +40,7 @@ type RecoveryClient interface {
 	// ends, and the call is safe to retry. A node that is merely cut off believes that the others are lost, so first
 	// check that you cannot reach any of them yourself.
 	ApplyRecovery(ctx context.Context, in *ApplyRecoveryRequest, opts ...grpc.CallOption) (*ApplyRecoveryResponse, error)
-	// Internal: only nodes call this.
+	// Internal: the node that leads a recovery gives another node its next step.
 	StepRecovery(ctx context.Context, in *StepRecoveryRequest, opts ...grpc.CallOption) (*StepRecoveryResponse, error)
 }
 
@@ -85,7 +86,8 @@ func (c *recoveryClient) StepRecovery(ctx context.Context, in *StepRecoveryReque
 // All implementations must embed UnimplementedRecoveryServer
 // for forward compatibility.
 //
-// You can call any surviving node, which contacts the other nodes itself.
+// Serves `holdfast recover`, which restores service after a quorum was lost for good. You can call any surviving node,
+// which contacts the other nodes itself.
 type RecoveryServer interface {
 	// Shows what ApplyRecovery would do, without changing anything. Needs the MONITOR permission.
 	GetRecoveryPlan(context.Context, *GetRecoveryPlanRequest) (*GetRecoveryPlanResponse, error)
@@ -93,7 +95,7 @@ type RecoveryServer interface {
 	// ends, and the call is safe to retry. A node that is merely cut off believes that the others are lost, so first
 	// check that you cannot reach any of them yourself.
 	ApplyRecovery(context.Context, *ApplyRecoveryRequest) (*ApplyRecoveryResponse, error)
-	// Internal: only nodes call this.
+	// Internal: the node that leads a recovery gives another node its next step.
 	StepRecovery(context.Context, *StepRecoveryRequest) (*StepRecoveryResponse, error)
 	mustEmbedUnimplementedRecoveryServer()
 }

@@ -28,7 +28,8 @@ type RolloutsChangeRequest_Action int32
 const (
 	RolloutsChangeRequest_ACTION_UNSPECIFIED RolloutsChangeRequest_Action = 0
 	// Stops writing further devices. PAUSE and RESUME return INVALID once the rollout has ended or is aborting.
-	RolloutsChangeRequest_ACTION_PAUSE  RolloutsChangeRequest_Action = 1
+	RolloutsChangeRequest_ACTION_PAUSE RolloutsChangeRequest_Action = 1
+	// Continues a paused rollout.
 	RolloutsChangeRequest_ACTION_RESUME RolloutsChangeRequest_Action = 2
 	// Ends the rollout, and takes the change back from the devices that have not fetched it.
 	RolloutsChangeRequest_ACTION_ABORT RolloutsChangeRequest_Action = 3
@@ -86,7 +87,8 @@ func (RolloutsChangeRequest_Action) EnumDescriptor() ([]byte, []int) {
 // What a rollout does. In responses, the defaults are filled in.
 type RolloutPlan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A JSON merge patch for `desired`, without empty objects.
+	// A merge patch for `desired` without empty objects, as JSON inside a string: in grpcurl, "desired": "{\"mode\":
+	// \"eco\"}".
 	Desired string `protobuf:"bytes,1,opt,name=desired,proto3" json:"desired,omitempty"`
 	// Must have a criterion, unless you give `devices` or RolloutsStartRequest.all_devices.
 	Selection *DeviceSelection `protobuf:"bytes,2,opt,name=selection,proto3" json:"selection,omitempty"`
@@ -280,10 +282,12 @@ type isRolloutPlan_Canary interface {
 }
 
 type RolloutPlan_CanaryPercent struct {
+	// The size of the first stage, in percent of the selected devices. It has at least one device. Default: 1.
 	CanaryPercent float64 `protobuf:"fixed64,4,opt,name=canary_percent,json=canaryPercent,proto3,oneof"`
 }
 
 type RolloutPlan_CanaryDevices struct {
+	// The size of the first stage, as a number of devices. Use it instead of `canary_percent`.
 	CanaryDevices uint64 `protobuf:"varint,5,opt,name=canary_devices,json=canaryDevices,proto3,oneof"`
 }
 
@@ -291,11 +295,15 @@ func (*RolloutPlan_CanaryPercent) isRolloutPlan_Canary() {}
 
 func (*RolloutPlan_CanaryDevices) isRolloutPlan_Canary() {}
 
+// A rollout's plan, state and progress.
 type Rollout struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Plan      *RolloutPlan           `protobuf:"bytes,3,opt,name=plan,proto3" json:"plan,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace of its devices.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The rollout's name.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// What it does.
+	Plan *RolloutPlan `protobuf:"bytes,3,opt,name=plan,proto3" json:"plan,omitempty"`
 	// running, paused, standing, done, aborting, aborted, undoing or undone. After a dry run: planned.
 	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
 	// Why the rollout aborted automatically.
@@ -482,9 +490,11 @@ func (x *Rollout) GetAwaited() []string {
 	return nil
 }
 
+// What a rollout knows of one device.
 type RolloutDevice struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Device string                 `protobuf:"bytes,1,opt,name=device,proto3" json:"device,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The device's name.
+	Device string `protobuf:"bytes,1,opt,name=device,proto3" json:"device,omitempty"`
 	// The device's state in more detail than `verdict`:
 	// waiting     it has not been written. After the stages of a group's change: it has not been rewritten
 	// pending     it has not received the change, may only be asleep, or had the values and has not been heard since
@@ -571,10 +581,12 @@ func (x *RolloutDevice) GetVerdict() string {
 }
 
 type RolloutsStartRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. Default: "default".
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// Follows the same rules as a namespace name.
-	Name string       `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// What the rollout does. Required.
 	Plan *RolloutPlan `protobuf:"bytes,3,opt,name=plan,proto3" json:"plan,omitempty"`
 	// Check and count, but store nothing.
 	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
@@ -661,8 +673,9 @@ func (x *RolloutsStartRequest) GetAllDevices() bool {
 }
 
 type RolloutsStartResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Rollout       *Rollout               `protobuf:"bytes,1,opt,name=rollout,proto3" json:"rollout,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The rollout that was started or, with `dry_run`, would be.
+	Rollout       *Rollout `protobuf:"bytes,1,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -705,9 +718,11 @@ func (x *RolloutsStartResponse) GetRollout() *Rollout {
 }
 
 type RolloutsGetRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. Default: "default".
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The rollout's name. Required.
+	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -757,8 +772,9 @@ func (x *RolloutsGetRequest) GetName() string {
 }
 
 type RolloutsGetResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Rollout       *Rollout               `protobuf:"bytes,1,opt,name=rollout,proto3" json:"rollout,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Its present state.
+	Rollout       *Rollout `protobuf:"bytes,1,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -801,8 +817,9 @@ func (x *RolloutsGetResponse) GetRollout() *Rollout {
 }
 
 type RolloutsListRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. Default: "default".
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// Ignore `namespace`, and list the rollouts of every namespace on which the caller has ADMIN.
 	AllNamespaces bool `protobuf:"varint,2,opt,name=all_namespaces,json=allNamespaces,proto3" json:"all_namespaces,omitempty"`
 	// The most rollouts to return, or 0 for all. Those that have not ended are chosen first, and newer before older ones.
@@ -908,10 +925,13 @@ func (x *RolloutsListResponse) GetRollouts() []*Rollout {
 }
 
 type RolloutsChangeRequest struct {
-	state     protoimpl.MessageState       `protogen:"open.v1"`
-	Namespace string                       `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Name      string                       `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Action    RolloutsChangeRequest_Action `protobuf:"varint,3,opt,name=action,proto3,enum=holdfast.v1.RolloutsChangeRequest_Action" json:"action,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. Default: "default".
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The rollout's name. Required.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// What to do. Required.
+	Action RolloutsChangeRequest_Action `protobuf:"varint,3,opt,name=action,proto3,enum=holdfast.v1.RolloutsChangeRequest_Action" json:"action,omitempty"`
 	// Guards against changing a newer rollout with the same name: the call returns CONDITION_FAILED unless the rollout has
 	// this `created_ms`.
 	IfCreatedMs   *uint64 `protobuf:"varint,4,opt,name=if_created_ms,json=ifCreatedMs,proto3,oneof" json:"if_created_ms,omitempty"`
@@ -978,8 +998,9 @@ func (x *RolloutsChangeRequest) GetIfCreatedMs() uint64 {
 }
 
 type RolloutsChangeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Rollout       *Rollout               `protobuf:"bytes,1,opt,name=rollout,proto3" json:"rollout,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The rollout after the call. Its worker may still have to act.
+	Rollout       *Rollout `protobuf:"bytes,1,opt,name=rollout,proto3" json:"rollout,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1022,9 +1043,11 @@ func (x *RolloutsChangeResponse) GetRollout() *Rollout {
 }
 
 type RolloutsExcuseRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. Default: "default".
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The rollout's name. Required.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// The names of 1 to 1000 devices.
 	Devices       []string `protobuf:"bytes,3,rep,name=devices,proto3" json:"devices,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1128,20 +1151,23 @@ func (x *RolloutsExcuseResponse) GetDevices() []*RolloutDevice {
 }
 
 type RolloutsSurveyRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. Default: "default".
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The rollout's name. Required.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// List the devices with these verdicts or outcomes. If empty, the devices are only counted.
 	Outcomes []string `protobuf:"bytes,3,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
 	// The most devices to list in one page, up to 1000. 0 means 1000.
 	Limit uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
-	// The `next` of the previous page.
+	// The `next` of the previous page, unchanged. It is no page number, and anything else is INVALID. Leave it empty for
+	// the first page.
 	Page []byte `protobuf:"bytes,5,opt,name=page,proto3" json:"page,omitempty"`
-	// For workers: only the waiting and refused devices up to this rank. The most recently heard devices have the lowest
+	// Internal: only the waiting and refused devices up to this rank. The most recently heard devices have the lowest
 	// ranks, and devices that already report the values have 65536. Default: all devices.
 	RankMax *uint32 `protobuf:"varint,6,opt,name=rank_max,json=rankMax,proto3,oneof" json:"rank_max,omitempty"`
-	// For workers: as in DevicesFindRequest. It is ignored if the plan lists its devices.
-	Until []byte `protobuf:"bytes,7,opt,name=until,proto3" json:"until,omitempty"`
+	// Internal: as in DevicesFindRequest. It is ignored if the plan lists its devices.
+	Until []byte `protobuf:"bytes,7,opt,name=until,proto3,oneof" json:"until,omitempty"`
 	// Only the devices that the rollout has written, which is much quicker in a large selection.
 	OnlyMarked bool `protobuf:"varint,8,opt,name=only_marked,json=onlyMarked,proto3" json:"only_marked,omitempty"`
 	// Only these devices, at most 1000.
@@ -1245,25 +1271,26 @@ func (x *RolloutsSurveyRequest) GetDevices() []string {
 
 // A page also ends after about 2000 devices or one second, so an empty page need not be the last.
 type RolloutsSurveyResponse struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Devices []*RolloutDevice       `protobuf:"bytes,1,rep,name=devices,proto3" json:"devices,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The devices of this page that have one of the requested outcomes.
+	Devices []*RolloutDevice `protobuf:"bytes,1,rep,name=devices,proto3" json:"devices,omitempty"`
 	// All devices that this page examined, by outcome.
 	Counts map[string]uint64 `protobuf:"bytes,2,rep,name=counts,proto3" json:"counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	// Empty on the last page. The values ascend in byte order.
+	// Send this as `page` to get the next page. Empty on the last page.
 	Next []byte `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
 	// The cluster's time, in ms since 1970.
 	NowMs uint64 `protobuf:"varint,4,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
-	// For workers: the highest step that has written one of these devices, or 0 if none has.
+	// Internal: the highest step that has written one of these devices, or 0 if none has.
 	Step uint64 `protobuf:"varint,5,opt,name=step,proto3" json:"step,omitempty"`
-	// For workers: how many of the `kept` devices are bad. The others are unknown.
+	// Internal: how many of the `kept` devices are bad. The others are unknown.
 	KeptBad uint64 `protobuf:"varint,6,opt,name=kept_bad,json=keptBad,proto3" json:"kept_bad,omitempty"`
-	// For workers: the part of `counts` that the rollout has never written.
+	// Internal: the part of `counts` that the rollout has never written.
 	Unmarked map[string]uint64 `protobuf:"bytes,7,rep,name=unmarked,proto3" json:"unmarked,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// Always 0.
 	DueMs uint64 `protobuf:"varint,8,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
-	// For workers: how many of the examined devices hold a place in a stage.
+	// Internal: how many of the examined devices hold a place in a stage.
 	Places uint64 `protobuf:"varint,9,opt,name=places,proto3" json:"places,omitempty"`
-	// For workers: the rollout's change of a group counts for all members. A node of 0.7.0 leaves it out.
+	// Internal: the rollout's change of a group counts for all members. A node of 0.7.0 leaves it out.
 	Stands        *bool `protobuf:"varint,10,opt,name=stands,proto3,oneof" json:"stands,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1369,10 +1396,13 @@ func (x *RolloutsSurveyResponse) GetStands() bool {
 	return false
 }
 
+// Internal: see Rollouts.Step.
 type RolloutsStepRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. Default: "default".
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The rollout's name. Required.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// The job's id.
 	Id string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
 	// The call returns CONDITION_FAILED unless the job's state has this step and its definition still allows the step.
@@ -1439,6 +1469,7 @@ func (x *RolloutsStepRequest) GetStep() uint64 {
 	return 0
 }
 
+// Internal: see Rollouts.Step.
 type RolloutsStepResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// How many of the step's devices were given the change, in this attempt or an earlier one. Deleted devices count too.
@@ -1606,19 +1637,20 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
 	"\adevices\x18\x03 \x03(\tR\adevices\"N\n" +
 	"\x16RolloutsExcuseResponse\x124\n" +
-	"\adevices\x18\x01 \x03(\v2\x1a.holdfast.v1.RolloutDeviceR\adevices\"\x8d\x02\n" +
+	"\adevices\x18\x01 \x03(\v2\x1a.holdfast.v1.RolloutDeviceR\adevices\"\x9c\x02\n" +
 	"\x15RolloutsSurveyRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
 	"\boutcomes\x18\x03 \x03(\tR\boutcomes\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x12\n" +
 	"\x04page\x18\x05 \x01(\fR\x04page\x12\x1e\n" +
-	"\brank_max\x18\x06 \x01(\rH\x00R\arankMax\x88\x01\x01\x12\x14\n" +
-	"\x05until\x18\a \x01(\fR\x05until\x12\x1f\n" +
+	"\brank_max\x18\x06 \x01(\rH\x00R\arankMax\x88\x01\x01\x12\x19\n" +
+	"\x05until\x18\a \x01(\fH\x01R\x05until\x88\x01\x01\x12\x1f\n" +
 	"\vonly_marked\x18\b \x01(\bR\n" +
 	"onlyMarked\x12\x18\n" +
 	"\adevices\x18\t \x03(\tR\adevicesB\v\n" +
-	"\t_rank_max\"\x8f\x04\n" +
+	"\t_rank_maxB\b\n" +
+	"\x06_until\"\x8f\x04\n" +
 	"\x16RolloutsSurveyResponse\x124\n" +
 	"\adevices\x18\x01 \x03(\v2\x1a.holdfast.v1.RolloutDeviceR\adevices\x12G\n" +
 	"\x06counts\x18\x02 \x03(\v2/.holdfast.v1.RolloutsSurveyResponse.CountsEntryR\x06counts\x12\x12\n" +

@@ -66,7 +66,7 @@ type RolloutsClient interface {
 	Excuse(ctx context.Context, in *RolloutsExcuseRequest, opts ...grpc.CallOption) (*RolloutsExcuseResponse, error)
 	// Examines a rollout's devices now, and returns their verdicts in pages.
 	Survey(ctx context.Context, in *RolloutsSurveyRequest, opts ...grpc.CallOption) (*RolloutsSurveyResponse, error)
-	// For workers: writes the devices of the step that the job has saved.
+	// Internal: a worker writes the devices of the step that the job has saved.
 	Step(ctx context.Context, in *RolloutsStepRequest, opts ...grpc.CallOption) (*RolloutsStepResponse, error)
 }
 
@@ -184,7 +184,7 @@ type RolloutsServer interface {
 	Excuse(context.Context, *RolloutsExcuseRequest) (*RolloutsExcuseResponse, error)
 	// Examines a rollout's devices now, and returns their verdicts in pages.
 	Survey(context.Context, *RolloutsSurveyRequest) (*RolloutsSurveyResponse, error)
-	// For workers: writes the devices of the step that the job has saved.
+	// Internal: a worker writes the devices of the step that the job has saved.
 	Step(context.Context, *RolloutsStepRequest) (*RolloutsStepResponse, error)
 	mustEmbedUnimplementedRolloutsServer()
 }

@@ -39,10 +39,11 @@ type TablesClient interface {
 	// It fails with INVALID if there is no such job. It fails with CONDITION_FAILED if the job is paused or stopped, or
 	// while the cluster refuses a row. Otherwise it waits until shortly before the deadline, and then fails with LAGGING.
 	Wait(ctx context.Context, in *TablesWaitRequest, opts ...grpc.CallOption) (*TablesWaitResponse, error)
-	// For the job's worker: checks that nothing else writes the job's keys, and makes its table the owner of the devices'
-	// own values. When it returns, other writes of them are refused. It needs ADMIN on the namespace.
+	// Internal: a job's worker checks that nothing else writes the job's keys, and makes its table the owner of the
+	// devices' own values. When it returns, other writes of them are refused. It needs ADMIN on the namespace.
 	Claim(ctx context.Context, in *TablesClaimRequest, opts ...grpc.CallOption) (*TablesClaimResponse, error)
-	// Ends that ownership, if this job has it. The job need not exist any more. It needs ADMIN on the namespace.
+	// Internal: ends the ownership that Claim gave a job, if the job has it. The job need not exist any more. It needs
+	// ADMIN on the namespace.
 	Release(ctx context.Context, in *TablesReleaseRequest, opts ...grpc.CallOption) (*TablesReleaseResponse, error)
 }
 
@@ -97,10 +98,11 @@ type TablesServer interface {
 	// It fails with INVALID if there is no such job. It fails with CONDITION_FAILED if the job is paused or stopped, or
 	// while the cluster refuses a row. Otherwise it waits until shortly before the deadline, and then fails with LAGGING.
 	Wait(context.Context, *TablesWaitRequest) (*TablesWaitResponse, error)
-	// For the job's worker: checks that nothing else writes the job's keys, and makes its table the owner of the devices'
-	// own values. When it returns, other writes of them are refused. It needs ADMIN on the namespace.
+	// Internal: a job's worker checks that nothing else writes the job's keys, and makes its table the owner of the
+	// devices' own values. When it returns, other writes of them are refused. It needs ADMIN on the namespace.
 	Claim(context.Context, *TablesClaimRequest) (*TablesClaimResponse, error)
-	// Ends that ownership, if this job has it. The job need not exist any more. It needs ADMIN on the namespace.
+	// Internal: ends the ownership that Claim gave a job, if the job has it. The job need not exist any more. It needs
+	// ADMIN on the namespace.
 	Release(context.Context, *TablesReleaseRequest) (*TablesReleaseResponse, error)
 	mustEmbedUnimplementedTablesServer()
 }

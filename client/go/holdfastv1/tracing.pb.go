@@ -159,7 +159,8 @@ type SlowOperation struct {
 	BeganMs uint64 `protobuf:"varint,2,opt,name=began_ms,json=beganMs,proto3" json:"began_ms,omitempty"`
 	// The time from its arrival until its answer was ready, in microseconds.
 	DurationUs uint32 `protobuf:"varint,3,opt,name=duration_us,json=durationUs,proto3" json:"duration_us,omitempty"`
-	Namespace  string `protobuf:"bytes,4,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The namespace of the operations.
+	Namespace string `protobuf:"bytes,4,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The shard's id. 0 if the operation never reached a shard.
 	Group uint64 `protobuf:"varint,5,opt,name=group,proto3" json:"group,omitempty"`
 	// One of get, scan, put, delete, compare_and_set, increment, touch, txn, take, confirm and mirror. A batch of mixed
@@ -305,9 +306,11 @@ func (x *SlowOperation) GetForwardedTo() uint32 {
 	return 0
 }
 
+// A node that did not answer.
 type ListSlowOperationsResponse_SilentNode struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Node  uint32                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The node's id.
+	Node uint32 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
 	// A human-readable reason.
 	Problem       string `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -358,6 +361,7 @@ func (x *ListSlowOperationsResponse_SilentNode) GetProblem() string {
 	return ""
 }
 
+// One stage of an operation.
 type SlowOperation_Part struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One of these; later releases may add others.
@@ -369,7 +373,8 @@ type SlowOperation_Part struct {
 	//   barrier  a read waited until the replica was proven to be fresh enough
 	//   apply    the entry was applied, after those before it
 	//   answer   values were read and the answer was encoded, or waited for memory or its receiver
-	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The time spent in it, in microseconds.
 	DurationUs    uint32 `protobuf:"varint,2,opt,name=duration_us,json=durationUs,proto3" json:"duration_us,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

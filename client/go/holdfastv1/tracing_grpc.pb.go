@@ -27,6 +27,8 @@ const (
 // TracingClient is the client API for Tracing service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Shows where slow operations have spent their time.
 type TracingClient interface {
 	// Lists the most recent slow operations on keys and devices. The answering node asks the other nodes, and waits about
 	// a second for them. Needs the MONITOR permission, or permission to read all keys of the requested namespace.
@@ -54,6 +56,8 @@ func (c *tracingClient) ListSlowOperations(ctx context.Context, in *ListSlowOper
 // TracingServer is the server API for Tracing service.
 // All implementations must embed UnimplementedTracingServer
 // for forward compatibility.
+//
+// Shows where slow operations have spent their time.
 type TracingServer interface {
 	// Lists the most recent slow operations on keys and devices. The answering node asks the other nodes, and waits about
 	// a second for them. Needs the MONITOR permission, or permission to read all keys of the requested namespace.

@@ -515,10 +515,11 @@ func (x *Error) GetTextTruncated() bool {
 // The part of a session token that records what the session has seen of one range of keys.
 type TokenEntry struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The range from `start` (inclusive) to `end` (exclusive). Each bound is the namespace, a NUL byte and a place. A
-	// key's place is the key itself, unless the namespace is hashed (see Units).
+	// The first place of the range, after the namespace and a NUL byte. A key's place is the key itself, unless the
+	// namespace is hashed (see Units).
 	Start []byte `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
-	End   []byte `protobuf:"bytes,2,opt,name=end,proto3" json:"end,omitempty"`
+	// The end of the range (exclusive), in the same form.
+	End []byte `protobuf:"bytes,2,opt,name=end,proto3" json:"end,omitempty"`
 	// The Raft group (shard) that served the range. When a key moves to another group, that group always has a higher id.
 	Group uint64 `protobuf:"varint,3,opt,name=group,proto3" json:"group,omitempty"`
 	// The highest index in that group's log that the session has seen.
@@ -776,7 +777,8 @@ type Shard struct {
 	// The shard's id, which is the id of the Raft group that serves it. Ids are never reused.
 	Group uint64 `protobuf:"varint,4,opt,name=group,proto3" json:"group,omitempty"`
 	// The version of the shard map in which this entry first appeared.
-	Epoch    uint64     `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Epoch uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// The nodes that hold the shard.
 	Replicas []*Replica `protobuf:"bytes,6,rep,name=replicas,proto3" json:"replicas,omitempty"`
 	// The id of the leader's node, as far as the answering node knows. 0 if it is not known.
 	Leader uint32 `protobuf:"varint,7,opt,name=leader,proto3" json:"leader,omitempty"`
@@ -1281,7 +1283,8 @@ type OwningTable struct {
 	// The table's name, for messages.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The name and the id of the job that follows it.
-	Job   string `protobuf:"bytes,2,opt,name=job,proto3" json:"job,omitempty"`
+	Job string `protobuf:"bytes,2,opt,name=job,proto3" json:"job,omitempty"`
+	// The id of the job that follows the table.
 	JobId string `protobuf:"bytes,3,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
 	// Whether it owns the devices' labels too.
 	HasLabels bool `protobuf:"varint,4,opt,name=has_labels,json=hasLabels,proto3" json:"has_labels,omitempty"`
@@ -1358,8 +1361,9 @@ func (x *OwningTable) GetPrefix() string {
 
 // A new value for Namespace.indexed_paths, which may be empty.
 type IndexedPaths struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Paths         []string               `protobuf:"bytes,1,rep,name=paths,proto3" json:"paths,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in Namespace.indexed_paths.
+	Paths         []string `protobuf:"bytes,1,rep,name=paths,proto3" json:"paths,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1404,7 +1408,8 @@ func (x *IndexedPaths) GetPaths() []string {
 // A namespace's role in replication between clusters: see the service Mirrors.
 type Mirror struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Role  Mirror_Role            `protobuf:"varint,1,opt,name=role,proto3,enum=holdfast.v1.Mirror_Role" json:"role,omitempty"`
+	// The part that this namespace plays.
+	Role Mirror_Role `protobuf:"varint,1,opt,name=role,proto3,enum=holdfast.v1.Mirror_Role" json:"role,omitempty"`
 	// A human-readable description of the other cluster, such as its name and addresses, 1..256 bytes. It appears in the
 	// error when a write is refused.
 	Peer string `protobuf:"bytes,2,opt,name=peer,proto3" json:"peer,omitempty"`

@@ -87,6 +87,7 @@ class Right(_message.Message):
     NAMESPACE_FIELD_NUMBER: _builtins.int
     PREFIX_FIELD_NUMBER: _builtins.int
     permission: Global___Right.Permission.ValueType
+    """What the right allows. Required."""
     namespace: _builtins.str
     """The namespace, or "*" for all namespaces."""
     prefix: _builtins.bytes
@@ -110,6 +111,8 @@ Global___Right: _TypeAlias = Right  # noqa: Y015
 
 @_typing.final
 class Role(_message.Message):
+    """A named set of permissions."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     NAME_FIELD_NUMBER: _builtins.int
@@ -136,6 +139,8 @@ Global___Role: _TypeAlias = Role  # noqa: Y015
 
 @_typing.final
 class User(_message.Message):
+    """A caller, or a set of callers with similar names."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     NAME_FIELD_NUMBER: _builtins.int
@@ -145,7 +150,9 @@ class User(_message.Message):
     before it. A caller is matched to the user with exactly its name, or else to the longest such pattern.
     """
     @_builtins.property
-    def roles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def roles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of the user's roles."""
+
     def __init__(
         self,
         *,
@@ -162,6 +169,8 @@ Global___User: _TypeAlias = User  # noqa: Y015
 
 @_typing.final
 class ApiToken(_message.Message):
+    """What the cluster stores of an API token or a signing key."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     ID_FIELD_NUMBER: _builtins.int
@@ -176,7 +185,9 @@ class ApiToken(_message.Message):
     id: _builtins.str
     """The part of the token between the underscores. It is not secret."""
     user: _builtins.str
+    """The user whose permissions it has."""
     description: _builtins.str
+    """The human-readable description that it was created with."""
     created_ms: _builtins.int
     """When the token was created, in ms since 1970."""
     expires_ms: _builtins.int
@@ -322,6 +333,7 @@ class NamespaceAccess(_message.Message):
     KEEP_AUTHORS_FIELD_NUMBER: _builtins.int
     REFUSE_AFTER_MS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """The name of the namespace."""
     audit_writes: _builtins.bool
     """Whether writes are recorded in the audit log."""
     keep_authors: _builtins.bool
@@ -462,6 +474,7 @@ class GetAccessResponse(_message.Message):
     NODES_BEHIND_FIELD_NUMBER: _builtins.int
     NAMESPACES_FIELD_NUMBER: _builtins.int
     enabled: _builtins.bool
+    """Whether access control is enabled."""
     version: _builtins.int
     """The version of the access table, which increases with every change."""
     @_builtins.property
@@ -469,7 +482,9 @@ class GetAccessResponse(_message.Message):
         """The nodes that have not received that version."""
 
     @_builtins.property
-    def namespaces(self) -> _containers.RepeatedCompositeFieldContainer[Global___NamespaceAccess]: ...
+    def namespaces(self) -> _containers.RepeatedCompositeFieldContainer[Global___NamespaceAccess]:
+        """The access settings of namespaces."""
+
     def __init__(
         self,
         *,
@@ -511,9 +526,13 @@ class EnableAccessResponse(_message.Message):
     secret: _builtins.str
     """The API token itself. It is not stored, so it cannot be shown again."""
     @_builtins.property
-    def change(self) -> Global___AccessChange: ...
+    def change(self) -> Global___AccessChange:
+        """Whether anything changed, and which nodes do not know it yet."""
+
     @_builtins.property
-    def token(self) -> Global___ApiToken: ...
+    def token(self) -> Global___ApiToken:
+        """The new API token of the user `admin`."""
+
     def __init__(
         self,
         *,
@@ -550,7 +569,9 @@ class DisableAccessResponse(_message.Message):
 
     CHANGE_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def change(self) -> Global___AccessChange: ...
+    def change(self) -> Global___AccessChange:
+        """Whether anything changed, and which nodes do not know it yet."""
+
     def __init__(
         self,
         *,
@@ -593,9 +614,13 @@ class SetNamespaceAccessResponse(_message.Message):
     CHANGE_FIELD_NUMBER: _builtins.int
     NAMESPACE_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def change(self) -> Global___AccessChange: ...
+    def change(self) -> Global___AccessChange:
+        """Whether anything changed, and which nodes do not know it yet."""
+
     @_builtins.property
-    def namespace(self) -> Global___NamespaceAccess: ...
+    def namespace(self) -> Global___NamespaceAccess:
+        """The settings after the call."""
+
     def __init__(
         self,
         *,
@@ -636,7 +661,9 @@ class ListUsersResponse(_message.Message):
 
     USERS_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def users(self) -> _containers.RepeatedCompositeFieldContainer[Global___User]: ...
+    def users(self) -> _containers.RepeatedCompositeFieldContainer[Global___User]:
+        """The users."""
+
     def __init__(
         self,
         *,
@@ -659,6 +686,7 @@ class SetUserRequest(_message.Message):
     GRANT_FIELD_NUMBER: _builtins.int
     REVOKE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """The user's name. Required."""
     create: _builtins.bool
     """If true, creates the user, which must not exist yet. If false, the user must already exist."""
     @_builtins.property
@@ -692,9 +720,13 @@ class SetUserResponse(_message.Message):
     CHANGE_FIELD_NUMBER: _builtins.int
     USER_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def change(self) -> Global___AccessChange: ...
+    def change(self) -> Global___AccessChange:
+        """Whether anything changed, and which nodes do not know it yet."""
+
     @_builtins.property
-    def user(self) -> Global___User: ...
+    def user(self) -> Global___User:
+        """The user after the call."""
+
     def __init__(
         self,
         *,
@@ -715,6 +747,7 @@ class DeleteUserRequest(_message.Message):
 
     NAME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """The user's name. Required."""
     def __init__(
         self,
         *,
@@ -740,9 +773,13 @@ class DeleteUserResponse(_message.Message):
     there is none.
     """
     @_builtins.property
-    def change(self) -> Global___AccessChange: ...
+    def change(self) -> Global___AccessChange:
+        """Whether anything changed, and which nodes do not know it yet."""
+
     @_builtins.property
-    def user(self) -> Global___User: ...
+    def user(self) -> Global___User:
+        """The deleted user."""
+
     def __init__(
         self,
         *,
@@ -784,7 +821,9 @@ class ListRolesResponse(_message.Message):
 
     ROLES_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def roles(self) -> _containers.RepeatedCompositeFieldContainer[Global___Role]: ...
+    def roles(self) -> _containers.RepeatedCompositeFieldContainer[Global___Role]:
+        """The roles."""
+
     def __init__(
         self,
         *,
@@ -807,6 +846,7 @@ class SetRoleRequest(_message.Message):
     GRANT_FIELD_NUMBER: _builtins.int
     REVOKE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """The role's name. Required."""
     create: _builtins.bool
     """If true, creates the role, which must not exist yet. If false, the role must already exist."""
     @_builtins.property
@@ -840,9 +880,13 @@ class SetRoleResponse(_message.Message):
     CHANGE_FIELD_NUMBER: _builtins.int
     ROLE_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def change(self) -> Global___AccessChange: ...
+    def change(self) -> Global___AccessChange:
+        """Whether anything changed, and which nodes do not know it yet."""
+
     @_builtins.property
-    def role(self) -> Global___Role: ...
+    def role(self) -> Global___Role:
+        """The role after the call."""
+
     def __init__(
         self,
         *,
@@ -863,6 +907,7 @@ class DeleteRoleRequest(_message.Message):
 
     NAME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """The role's name. Required."""
     def __init__(
         self,
         *,
@@ -883,9 +928,13 @@ class DeleteRoleResponse(_message.Message):
     CHANGE_FIELD_NUMBER: _builtins.int
     ROLE_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def change(self) -> Global___AccessChange: ...
+    def change(self) -> Global___AccessChange:
+        """Whether anything changed, and which nodes do not know it yet."""
+
     @_builtins.property
-    def role(self) -> Global___Role: ...
+    def role(self) -> Global___Role:
+        """The deleted role."""
+
     def __init__(
         self,
         *,
@@ -926,7 +975,9 @@ class ListTokensResponse(_message.Message):
 
     TOKENS_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___ApiToken]: ...
+    def tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___ApiToken]:
+        """The API tokens and signing keys."""
+
     def __init__(
         self,
         *,
@@ -984,9 +1035,13 @@ class CreateTokenResponse(_message.Message):
     secret: _builtins.str
     """The API token itself. It is not stored, so it cannot be shown again."""
     @_builtins.property
-    def change(self) -> Global___AccessChange: ...
+    def change(self) -> Global___AccessChange:
+        """Whether anything changed, and which nodes do not know it yet."""
+
     @_builtins.property
-    def token(self) -> Global___ApiToken: ...
+    def token(self) -> Global___ApiToken:
+        """The new token, without its secret."""
+
     def __init__(
         self,
         *,
@@ -1058,9 +1113,13 @@ class CreateDeviceTokenResponse(_message.Message):
     secret: _builtins.str
     """The API token itself, which cannot be shown again. Empty if you registered a public key."""
     @_builtins.property
-    def change(self) -> Global___AccessChange: ...
+    def change(self) -> Global___AccessChange:
+        """Whether anything changed, and which nodes do not know it yet."""
+
     @_builtins.property
-    def token(self) -> Global___ApiToken: ...
+    def token(self) -> Global___ApiToken:
+        """The new token without its secret, or the signing key."""
+
     def __init__(
         self,
         *,
@@ -1084,6 +1143,7 @@ class RevokeTokenRequest(_message.Message):
     DEVICE_FIELD_NUMBER: _builtins.int
     ALL_DEVICES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
+    """The ApiToken.id. Required."""
     device: _builtins.str
     """For a signing key, revokes only the token of this device. A signing key needs either this or `all_devices`."""
     all_devices: _builtins.bool
@@ -1110,9 +1170,13 @@ class RevokeTokenResponse(_message.Message):
     CHANGE_FIELD_NUMBER: _builtins.int
     TOKEN_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def change(self) -> Global___AccessChange: ...
+    def change(self) -> Global___AccessChange:
+        """Whether anything changed, and which nodes do not know it yet."""
+
     @_builtins.property
-    def token(self) -> Global___ApiToken: ...
+    def token(self) -> Global___ApiToken:
+        """The token or signing key that the call concerned."""
+
     def __init__(
         self,
         *,
@@ -1249,9 +1313,13 @@ class RevokeCertificateResponse(_message.Message):
     CHANGE_FIELD_NUMBER: _builtins.int
     REVOCATION_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def change(self) -> Global___AccessChange: ...
+    def change(self) -> Global___AccessChange:
+        """Whether anything changed, and which nodes do not know it yet."""
+
     @_builtins.property
-    def revocation(self) -> Global___Revocation: ...
+    def revocation(self) -> Global___Revocation:
+        """The stored revocation."""
+
     def __init__(
         self,
         *,
@@ -1272,6 +1340,7 @@ class UnrevokeCertificateRequest(_message.Message):
 
     KEY_FIELD_NUMBER: _builtins.int
     key: _builtins.str
+    """The Revocation.key. Required."""
     def __init__(
         self,
         *,
@@ -1292,9 +1361,13 @@ class UnrevokeCertificateResponse(_message.Message):
     CHANGE_FIELD_NUMBER: _builtins.int
     REVOCATION_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def change(self) -> Global___AccessChange: ...
+    def change(self) -> Global___AccessChange:
+        """Whether anything changed, and which nodes do not know it yet."""
+
     @_builtins.property
-    def revocation(self) -> Global___Revocation: ...
+    def revocation(self) -> Global___Revocation:
+        """The revocation that was lifted."""
+
     def __init__(
         self,
         *,

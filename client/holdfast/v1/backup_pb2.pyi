@@ -24,6 +24,8 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class Catalog(_message.Message):
+    """What a backup stores besides the keys and the groups of devices."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     @_typing.final
@@ -54,14 +56,21 @@ class Catalog(_message.Message):
     ACCESS_ENABLED_FIELD_NUMBER: _builtins.int
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
+    """The name of the cluster."""
     incarnation: _builtins.int
+    """The cluster's incarnation (see Welcome)."""
     access_enabled: _builtins.bool
+    """Whether access control is enabled."""
     feature_level: _builtins.int
     """The active feature level. A cluster at a lower feature level cannot restore this backup."""
     @_builtins.property
-    def namespaces(self) -> _containers.RepeatedCompositeFieldContainer[_placement_pb2.Namespace]: ...
+    def namespaces(self) -> _containers.RepeatedCompositeFieldContainer[_placement_pb2.Namespace]:
+        """The namespaces with their settings."""
+
     @_builtins.property
-    def planning(self) -> _placement_pb2.Planning: ...
+    def planning(self) -> _placement_pb2.Planning:
+        """The planner's settings."""
+
     @_builtins.property
     def access(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
         """Users, roles, hashes of API tokens and their settings, in the nodes' internal encoding."""
@@ -138,7 +147,9 @@ class Restore(_message.Message):
     enabled afterwards, even if the backup has it off.
     """
     @_builtins.property
-    def namespaces(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def namespaces(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The namespaces that it has closed to clients."""
+
     @_builtins.property
     def staged(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The namespaces that hold restored keys, or may hold them."""
@@ -206,9 +217,13 @@ class GetCatalogResponse(_message.Message):
     now_ms: _builtins.int
     """The time by the answering node's clock, in ms since 1970."""
     @_builtins.property
-    def catalog(self) -> Global___Catalog: ...
+    def catalog(self) -> Global___Catalog:
+        """The settings of the cluster."""
+
     @_builtins.property
-    def map(self) -> _cache_pb2.ShardMap: ...
+    def map(self) -> _cache_pb2.ShardMap:
+        """The shards to read."""
+
     @_builtins.property
     def first_groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The shards that were created empty, together with their namespace. A new id here shows that a namespace was created
@@ -246,6 +261,7 @@ class ReadShardRequest(_message.Message):
     OR_STALE_FIELD_NUMBER: _builtins.int
     GROUPS_REVISION_FIELD_NUMBER: _builtins.int
     group: _builtins.int
+    """The shard's id."""
     load_percent: _builtins.int
     """The percentage of its time that the node may spend on this call, 1..100. Default: 20."""
     or_stale: _builtins.bool
@@ -283,9 +299,13 @@ class ReadShardResponse(_message.Message):
     AHEAD_MS_FIELD_NUMBER: _builtins.int
     GROUPS_FIELD_NUMBER: _builtins.int
     index: _builtins.int
+    """In the first response: the log index at which the keys are read."""
     revision: _builtins.int
+    """In the first response: the shard's revision at `index`."""
     stamp_ms: _builtins.int
+    """In the first response: the shard's time at `index`, in ms since 1970."""
     keys: _builtins.int
+    """In the first response: the number of keys that follow."""
     stale: _builtins.bool
     """In the first response: true if no quorum has confirmed this state, so acknowledged writes may be missing."""
     memory_bytes: _builtins.int
@@ -294,9 +314,7 @@ class ReadShardResponse(_message.Message):
     """In the first response: how far `stamp_ms` is ahead of this node's clock, in ms."""
     @_builtins.property
     def shard(self) -> _types_pb2.Shard:
-        """The first response has no `records`. It gives the shard, the log index, the shard's revision and time at that index,
-        and the number of keys that follow.
-        """
+        """In the first response, which has no `records`: the shard."""
 
     @_builtins.property
     def records(self) -> Global___Records:
@@ -379,7 +397,9 @@ class BeginRestoreRequest(_message.Message):
     access_enabled: _builtins.bool
     """True if EndRestore will enable access control, in which case all nodes must require TLS."""
     @_builtins.property
-    def namespaces(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def namespaces(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The namespaces to close."""
+
     def __init__(
         self,
         *,
@@ -401,7 +421,9 @@ class BeginRestoreResponse(_message.Message):
 
     RESTORE_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def restore(self) -> Global___Restore: ...
+    def restore(self) -> Global___Restore:
+        """The restore that has begun."""
+
     def __init__(
         self,
         *,
@@ -425,8 +447,11 @@ class StageNamespaceRequest(_message.Message):
     SHARD_BYTES_FIELD_NUMBER: _builtins.int
     GROUPS_FIELD_NUMBER: _builtins.int
     id: _builtins.int
+    """The id of the restore, from BeginRestoreRequest."""
     @_builtins.property
-    def namespace(self) -> _placement_pb2.Namespace: ...
+    def namespace(self) -> _placement_pb2.Namespace:
+        """The name and settings of the new namespace."""
+
     @_builtins.property
     def cuts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The places at which the namespace is split into shards."""
@@ -492,7 +517,9 @@ class WriteRecordsRequest(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     RESTART_TTLS_FIELD_NUMBER: _builtins.int
     id: _builtins.int
+    """The id of the restore, from BeginRestoreRequest."""
     group: _builtins.int
+    """The shard's id."""
     epoch: _builtins.int
     """The epoch that StageNamespace returned."""
     stamp_ms: _builtins.int
@@ -558,6 +585,7 @@ class EndRestoreRequest(_message.Message):
     EMPTIED_FIELD_NUMBER: _builtins.int
     REPLACE_USERS_FIELD_NUMBER: _builtins.int
     id: _builtins.int
+    """The id of the restore, from BeginRestoreRequest."""
     abort: _builtins.bool
     """If true, abandons the restore. A cluster that was started with --restore keeps waiting for another one."""
     replace_users: _builtins.bool

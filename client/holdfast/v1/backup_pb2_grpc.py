@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class BackupStub:
-    """Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN.
+    """Serves `holdfast backup`, which makes these calls in the right order. Taking a backup needs the READ and MONITOR
+    permissions on all namespaces. Restoring one needs ADMIN.
     """
 
     def __init__(self, channel):
@@ -73,7 +74,8 @@ class BackupStub:
 
 
 class BackupServicer:
-    """Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN.
+    """Serves `holdfast backup`, which makes these calls in the right order. Taking a backup needs the READ and MONITOR
+    permissions on all namespaces. Restoring one needs ADMIN.
     """
 
     def GetCatalog(self, request, context):
@@ -190,7 +192,8 @@ def add_BackupServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Backup:
-    """Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN.
+    """Serves `holdfast backup`, which makes these calls in the right order. Taking a backup needs the READ and MONITOR
+    permissions on all namespaces. Restoring one needs ADMIN.
     """
 
     @staticmethod

@@ -27,7 +27,9 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class BackupStub:
-    """Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN."""
+    """Serves `holdfast backup`, which makes these calls in the right order. Taking a backup needs the READ and MONITOR
+    permissions on all namespaces. Restoring one needs ADMIN.
+    """
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -72,7 +74,9 @@ class BackupStub:
 
 @_typing.type_check_only
 class BackupAsyncStub(BackupStub):
-    """Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN."""
+    """Serves `holdfast backup`, which makes these calls in the right order. Taking a backup needs the READ and MONITOR
+    permissions on all namespaces. Restoring one needs ADMIN.
+    """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetCatalog: _aio.UnaryUnaryMultiCallable[_backup_pb2.GetCatalogRequest, _backup_pb2.GetCatalogResponse]  # type: ignore[assignment]
@@ -113,7 +117,9 @@ class BackupAsyncStub(BackupStub):
     """Ends the restore and opens the namespaces to clients again. You can call any node."""
 
 class BackupServicer(metaclass=_abc_1.ABCMeta):
-    """Taking a backup needs the READ and MONITOR permissions on all namespaces. Restoring one needs ADMIN."""
+    """Serves `holdfast backup`, which makes these calls in the right order. Taking a backup needs the READ and MONITOR
+    permissions on all namespaces. Restoring one needs ADMIN.
+    """
 
     @_abc_1.abstractmethod
     def GetCatalog(

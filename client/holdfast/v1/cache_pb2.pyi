@@ -4,10 +4,6 @@ isort:skip_file
 Reads, writes and watches of keys. The file is ordered from everyday use to internals, so you can stop reading at
 "For the Python SDK and for nodes".
 
-  grpcurl -plaintext -d '{"key": {"key_text": "device/17/mode"}, "value_text": "eco", "put": {"ttl_ms": 60000}}' \\
-    127.0.0.1:7400 holdfast.v1.Cache/Put
-  grpcurl -plaintext -d '{"key": {"key_text": "device/17/mode"}, "text": true}' 127.0.0.1:7400 holdfast.v1.Cache/Get
-
 Configure your channel with the addresses of all nodes and with service_config.json, which is next to this file and
 contains the retry policy. Errors and read levels are defined in types.proto.
 """
@@ -147,7 +143,9 @@ class GetResponse(_message.Message):
     found: _builtins.bool
     """False if the key does not exist."""
     @_builtins.property
-    def header(self) -> Global___Header: ...
+    def header(self) -> Global___Header:
+        """Which node answered, how fresh the answer is, and a session token."""
+
     @_builtins.property
     def item(self) -> Global___KeyValue:
         """The key with its value, revision and TTL, if `found` is true."""
@@ -227,7 +225,7 @@ class Put(_message.Message):
     RETURN_PREVIOUS_FIELD_NUMBER: _builtins.int
     CACHED_FIELD_NUMBER: _builtins.int
     value: _builtins.bytes
-    """The new value, 0..1 MiB."""
+    """The new value, 0..1 MiB. In JSON it is base64: to send text, set `value_text` beside `put` instead."""
     ttl_ms: _builtins.int
     """The TTL in ms, from 10 to 315 360 000 000 (10 years). If absent or 0, the key never expires, even if its previous
     value had a TTL.
@@ -281,7 +279,9 @@ class PutResponse(_message.Message):
     previous_text: _builtins.str
     """`previous` as text, if you set `text`. Absent if the value is not valid UTF-8."""
     @_builtins.property
-    def header(self) -> Global___Header: ...
+    def header(self) -> Global___Header:
+        """Which node answered, how fresh the answer is, and a session token."""
+
     def __init__(
         self,
         *,
@@ -472,7 +472,9 @@ class DeleteResponse(_message.Message):
     attempt may already have deleted keys of this page.
     """
     @_builtins.property
-    def header(self) -> Global___Header: ...
+    def header(self) -> Global___Header:
+        """Which node answered, how fresh the answer is, and a session token."""
+
     def __init__(
         self,
         *,
@@ -586,7 +588,7 @@ class CompareAndSet(_message.Message):
     at least 4 bytes.
     """
     reserve: Global___CompareAndSet.Reserve.ValueType
-    """Internal, from level 9: how much of a full shard's reserve the write of a device's document may use."""
+    """Internal: how much of a full shard's reserve the write of a device's document may use. Needs feature level 9."""
     def __init__(
         self,
         *,
@@ -613,7 +615,9 @@ class CompareAndSetResponse(_message.Message):
     revision: _builtins.int
     """The key's new revision."""
     @_builtins.property
-    def header(self) -> Global___Header: ...
+    def header(self) -> Global___Header:
+        """Which node answered, how fresh the answer is, and a session token."""
+
     def __init__(
         self,
         *,
@@ -739,7 +743,9 @@ class IncrementResponse(_message.Message):
     number: _builtins.int
     """The value after the increment."""
     @_builtins.property
-    def header(self) -> Global___Header: ...
+    def header(self) -> Global___Header:
+        """Which node answered, how fresh the answer is, and a session token."""
+
     def __init__(
         self,
         *,
@@ -830,7 +836,9 @@ class TouchResponse(_message.Message):
     condition, because the key keeps its own revision.
     """
     @_builtins.property
-    def header(self) -> Global___Header: ...
+    def header(self) -> Global___Header:
+        """Which node answered, how fresh the answer is, and a session token."""
+
     def __init__(
         self,
         *,
@@ -858,8 +866,9 @@ class KeyValue(_message.Message):
     KEY_TEXT_FIELD_NUMBER: _builtins.int
     VALUE_TEXT_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
+    """The key, which is base64 in JSON. Set `text` in the request to get `key_text` as well."""
     value: _builtins.bytes
-    """Empty if the request set `keys_only`."""
+    """The value, which is base64 in JSON. Empty if the request set `keys_only`."""
     revision: _builtins.int
     """The key's version: the revision of the write that stored this value. Use it for compare-and-set."""
     ttl_ms: _builtins.int
@@ -1057,6 +1066,7 @@ class LoadResponse(_message.Message):
     TICKET_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     state: Global___LoadResponse.State.ValueType
+    """What the caller should do next."""
     value: _builtins.bytes
     """Set with VALUE."""
     value_text: _builtins.str
@@ -1070,7 +1080,9 @@ class LoadResponse(_message.Message):
     reason: _builtins.str
     """A human-readable reason why you must wait, or have no ticket."""
     @_builtins.property
-    def header(self) -> Global___Header: ...
+    def header(self) -> Global___Header:
+        """Which node answered, how fresh the answer is, and a session token."""
+
     def __init__(
         self,
         *,
@@ -1366,9 +1378,13 @@ class ScanResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     PAGE_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def header(self) -> Global___Header: ...
+    def header(self) -> Global___Header:
+        """Which node answered, how fresh the answer is, and a session token."""
+
     @_builtins.property
-    def page(self) -> Global___ScanPage: ...
+    def page(self) -> Global___ScanPage:
+        """The keys, and where to continue."""
+
     def __init__(
         self,
         *,
@@ -1397,7 +1413,9 @@ class ScanPage(_message.Message):
     device_tally: _builtins.bytes
     """Internal: the result of Scan.device_search."""
     @_builtins.property
-    def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeyValue]: ...
+    def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeyValue]:
+        """The keys with their values, in the order of Scan."""
+
     def __init__(
         self,
         *,
@@ -1579,7 +1597,9 @@ class PutRow(_message.Message):
     PUT_FIELD_NUMBER: _builtins.int
     VALUE_TEXT_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
+    """The key, 1..1024 bytes. In JSON it is base64."""
     key_text: _builtins.str
+    """The key as UTF-8 text. Use it instead of `key`."""
     value_text: _builtins.str
     """The value as UTF-8 text. Use it instead of put.value."""
     @_builtins.property
@@ -1715,19 +1735,27 @@ class Result(_message.Message):
 
     @_builtins.property
     def get_device(self) -> _devices_pb2.DevicesGetResponse:
-        """The results of the operations with these names."""
+        """The result of Operation.get_device."""
 
     @_builtins.property
-    def update_device(self) -> _devices_pb2.DevicesUpdateResponse: ...
+    def update_device(self) -> _devices_pb2.DevicesUpdateResponse:
+        """The result of Operation.update_device."""
+
     @_builtins.property
-    def delete_device(self) -> _devices_pb2.DevicesDeleteResponse: ...
+    def delete_device(self) -> _devices_pb2.DevicesDeleteResponse:
+        """The result of Operation.delete_device."""
+
     @_builtins.property
-    def sync_device(self) -> _devices_pb2.DevicesSyncResponse: ...
+    def sync_device(self) -> _devices_pb2.DevicesSyncResponse:
+        """The result of Operation.sync_device."""
+
     @_builtins.property
-    def import_device(self) -> _devices_pb2.DevicesImportResponse: ...
+    def import_device(self) -> _devices_pb2.DevicesImportResponse:
+        """The result of Operation.import_device."""
+
     @_builtins.property
     def step_device(self) -> Global___DeviceStepResult:
-        """Internal."""
+        """Internal: the result of Operation.step_device."""
 
     def __init__(
         self,
@@ -1862,6 +1890,7 @@ class Compare(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     EXISTS_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
+    """The key, 1..1024 bytes. In JSON it is base64."""
     revision: _builtins.int
     """Holds if the key has exactly this revision. 0 means that the key must not exist."""
     exists: _builtins.bool
@@ -1896,20 +1925,27 @@ class TxnOperation(_message.Message):
     INCREMENT_FIELD_NUMBER: _builtins.int
     TOUCH_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
+    """The key, 1..1024 bytes. In JSON it is base64."""
     @_builtins.property
     def get(self) -> Global___Get:
         """Reads the key, and sees the changes made by earlier steps. Leave the fields of Get unset."""
 
     @_builtins.property
-    def put(self) -> Global___Put: ...
+    def put(self) -> Global___Put:
+        """Writes the key."""
+
     @_builtins.property
     def delete(self) -> Global___Delete:
         """Deletes the key. Ranges are not allowed in a transaction."""
 
     @_builtins.property
-    def increment(self) -> Global___Increment: ...
+    def increment(self) -> Global___Increment:
+        """Adds to the key's number."""
+
     @_builtins.property
-    def touch(self) -> Global___Touch: ...
+    def touch(self) -> Global___Touch:
+        """Changes the key's TTL."""
+
     def __init__(
         self,
         *,
@@ -1979,7 +2015,9 @@ class CompareText(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     EXISTS_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
+    """The key, 1..1024 bytes. In JSON it is base64."""
     key_text: _builtins.str
+    """The key as UTF-8 text. Use it instead of `key`."""
     revision: _builtins.int
     """Holds if the key has exactly this revision. 0 means that the key must not exist."""
     exists: _builtins.bool
@@ -2022,19 +2060,31 @@ class TxnOperationText(_message.Message):
     TOUCH_FIELD_NUMBER: _builtins.int
     VALUE_TEXT_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
+    """The key, 1..1024 bytes. In JSON it is base64."""
     key_text: _builtins.str
+    """The key as UTF-8 text. Use it instead of `key`."""
     value_text: _builtins.str
     """The value as UTF-8 text. Use it instead of put.value."""
     @_builtins.property
-    def get(self) -> Global___Get: ...
+    def get(self) -> Global___Get:
+        """Reads the key, and sees the changes made by earlier steps. Leave the fields of Get unset."""
+
     @_builtins.property
-    def put(self) -> Global___Put: ...
+    def put(self) -> Global___Put:
+        """Writes the key."""
+
     @_builtins.property
-    def delete(self) -> Global___Delete: ...
+    def delete(self) -> Global___Delete:
+        """Deletes the key. Ranges are not allowed in a transaction."""
+
     @_builtins.property
-    def increment(self) -> Global___Increment: ...
+    def increment(self) -> Global___Increment:
+        """Adds to the key's number."""
+
     @_builtins.property
-    def touch(self) -> Global___Touch: ...
+    def touch(self) -> Global___Touch:
+        """Changes the key's TTL."""
+
     def __init__(
         self,
         *,
@@ -2073,9 +2123,13 @@ class TxnResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     RESULT_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def header(self) -> Global___Header: ...
+    def header(self) -> Global___Header:
+        """Which node answered, how fresh the answer is, and a session token."""
+
     @_builtins.property
-    def result(self) -> Global___TxnResult: ...
+    def result(self) -> Global___TxnResult:
+        """Which branch ran, and the results of its steps."""
+
     def __init__(
         self,
         *,
@@ -2325,7 +2379,9 @@ class Event(_message.Message):
     HASH_FIELD_NUMBER: _builtins.int
     SAME_SETTINGS_FIELD_NUMBER: _builtins.int
     kind: Global___Event.Kind.ValueType
+    """What happened to the key."""
     key: _builtins.bytes
+    """The key, which is base64 in JSON. See `key_text`."""
     value: _builtins.bytes
     """The value, for PUT and SNAPSHOT events. Absent with `keys_only`."""
     revision: _builtins.int
@@ -2486,6 +2542,8 @@ Global___HistoryResponse: _TypeAlias = HistoryResponse  # noqa: Y015
 
 @_typing.final
 class KeyChange(_message.Message):
+    """One entry of a key's history."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     EVENT_FIELD_NUMBER: _builtins.int
@@ -2667,7 +2725,7 @@ class StreamRequest(_message.Message):
     Ignored unless a node sends it.
     """
     forwarded_with: _builtins.str
-    """Internal, with `forwarded_for`: the version of the access table that the forwarding node checked against, and the
+    """Internal: with `forwarded_for`, the version of the access table that the forwarding node checked against, and the
     keys of the caller's certificate. Ignored unless a node sends it.
     """
     forward: _builtins.bool
@@ -2813,55 +2871,89 @@ class Operation(_message.Message):
         """A transaction with keys and values as text. Use it instead of `txn`."""
 
     @_builtins.property
-    def get(self) -> Global___Get: ...
-    @_builtins.property
-    def put(self) -> Global___Put: ...
-    @_builtins.property
-    def delete(self) -> Global___Delete: ...
-    @_builtins.property
-    def compare_and_set(self) -> Global___CompareAndSet: ...
-    @_builtins.property
-    def increment(self) -> Global___Increment: ...
-    @_builtins.property
-    def touch(self) -> Global___Touch: ...
-    @_builtins.property
-    def scan(self) -> Global___Scan: ...
-    @_builtins.property
-    def txn(self) -> Global___Txn: ...
-    @_builtins.property
-    def get_many(self) -> Global___GetMany:
-        """`get_many` and `put_many` are allowed only in a session, and not with `forward`."""
+    def get(self) -> Global___Get:
+        """Reads the key."""
 
     @_builtins.property
-    def put_many(self) -> Global___PutMany: ...
+    def put(self) -> Global___Put:
+        """Writes the key."""
+
+    @_builtins.property
+    def delete(self) -> Global___Delete:
+        """Deletes the key, or a range."""
+
+    @_builtins.property
+    def compare_and_set(self) -> Global___CompareAndSet:
+        """Writes the key if it still has a revision."""
+
+    @_builtins.property
+    def increment(self) -> Global___Increment:
+        """Adds to the key's number."""
+
+    @_builtins.property
+    def touch(self) -> Global___Touch:
+        """Changes the key's TTL."""
+
+    @_builtins.property
+    def scan(self) -> Global___Scan:
+        """Reads a page of keys."""
+
+    @_builtins.property
+    def txn(self) -> Global___Txn:
+        """Runs a transaction."""
+
+    @_builtins.property
+    def get_many(self) -> Global___GetMany:
+        """Reads many keys of one shard. Allowed only in a session, and not with `forward`."""
+
+    @_builtins.property
+    def put_many(self) -> Global___PutMany:
+        """Writes many keys of one shard. Allowed only in a session, and not with `forward`."""
+
     @_builtins.property
     def get_device(self) -> _devices_pb2.DevicesGetRequest:
-        """The calls of Devices with these names, with the same permissions. Leave out `key`. The namespace and the session
-        token are those of the frame. In a session, a write with `not_after_ms` counts once, like a put. A retry keeps
-        its sequence, and sets `waited_ms`. Without `not_after_ms`, a write needs `request_id` and a delete `created_ms`.
+        """Calls Devices.Get, with the same permissions. Leave out `key`. The namespace and the session token are those of
+        the frame.
         """
 
     @_builtins.property
-    def update_device(self) -> _devices_pb2.DevicesUpdateRequest: ...
-    @_builtins.property
-    def delete_device(self) -> _devices_pb2.DevicesDeleteRequest: ...
-    @_builtins.property
-    def sync_device(self) -> _devices_pb2.DevicesSyncRequest: ...
-    @_builtins.property
-    def import_device(self) -> _devices_pb2.DevicesImportRequest: ...
-    @_builtins.property
-    def take(self) -> Global___Take:
-        """Internal: only nodes send `take`, `confirm`, `mirror_step` and `step_device`."""
+    def update_device(self) -> _devices_pb2.DevicesUpdateRequest:
+        """Calls Devices.Update, as `get_device` calls Get. In a session, a write with `not_after_ms` counts once, like a
+        put. A retry keeps its sequence, and sets `waited_ms`. Without `not_after_ms`, a write needs `request_id` and a
+        delete `created_ms`.
+        """
 
     @_builtins.property
-    def confirm(self) -> Global___Confirm: ...
+    def delete_device(self) -> _devices_pb2.DevicesDeleteRequest:
+        """Calls Devices.Delete. See `update_device`."""
+
     @_builtins.property
-    def mirror_step(self) -> Global___MirrorStep: ...
+    def sync_device(self) -> _devices_pb2.DevicesSyncRequest:
+        """Calls Devices.Sync. See `update_device`."""
+
     @_builtins.property
-    def step_device(self) -> Global___DeviceStep: ...
+    def import_device(self) -> _devices_pb2.DevicesImportRequest:
+        """Calls Devices.Import. See `update_device`."""
+
+    @_builtins.property
+    def take(self) -> Global___Take:
+        """Internal: a node's part of Changes.Take."""
+
+    @_builtins.property
+    def confirm(self) -> Global___Confirm:
+        """Internal: a node's part of Changes.Confirm."""
+
+    @_builtins.property
+    def mirror_step(self) -> Global___MirrorStep:
+        """Internal: a node's part of a call of Mirrors."""
+
+    @_builtins.property
+    def step_device(self) -> Global___DeviceStep:
+        """Internal: a node's part of Rollouts.Step."""
+
     @_builtins.property
     def answer(self) -> Global___DeviceAnswer:
-        """Internal, with the compare_and_set or delete that a leader has computed from a device's call."""
+        """Internal: sent with the compare_and_set or delete that a leader has computed from a device's call."""
 
     def __init__(
         self,
@@ -3072,14 +3164,20 @@ class PutMany(_message.Message):
     TTL_MS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """These lists have the same meaning and bounds as the corresponding fields of Operation and Put."""
+        """The keys, 1..1024 bytes each."""
 
     @_builtins.property
-    def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """The values, 0..1 MiB each."""
+
     @_builtins.property
-    def sequences(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def sequences(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """As Operation.sequence, for each row."""
+
     @_builtins.property
-    def not_after_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def not_after_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """As Operation.not_after_ms, for each row."""
+
     @_builtins.property
     def ttl_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The TTL of each key in ms. Leave the list empty if no key expires."""
@@ -3156,7 +3254,7 @@ class StreamResponse(_message.Message):
     backpressure by holding back your frames.
     """
     clock_ms: _builtins.int
-    """Internal, and sent only to other nodes: this node's monotonic clock."""
+    """Internal: this node's monotonic clock, sent only to other nodes."""
     throttled: _builtins.bool
     """Sent with an unprompted `pong` while a rate limit holds up a namespace that you have used. Results may then take
     another 0.75 s, which a cache must not mistake for an outage.
@@ -3350,6 +3448,7 @@ class StoredPrefix(_message.Message):
     NAMESPACE_FIELD_NUMBER: _builtins.int
     PREFIX_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
+    """The namespace of the prefix."""
     prefix: _builtins.bytes
     """If empty, all keys of the namespace are stored."""
     def __init__(
@@ -3403,7 +3502,9 @@ class Answers(_message.Message):
     by_lease: _builtins.bool
     """See Header.by_lease."""
     @_builtins.property
-    def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___Result]: ...
+    def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___Result]:
+        """One result for each answered operation, in any order."""
+
     @_builtins.property
     def token(self) -> _types_pb2.TokenEntry:
         """What these results have shown you: merge this entry into your session token. Absent if every result is an error
@@ -3513,6 +3614,7 @@ class Change(_message.Message):
     kind: Global___Event.Kind.ValueType
     """PUT, DELETED, EXPIRED or EVICTED. A touch is reported as a PUT."""
     key: _builtins.bytes
+    """The key, which is base64 in JSON. See `key_text`."""
     value: _builtins.bytes
     """The value of a PUT. EXPIRED and EVICTED also have it if the consumer had not yet confirmed the last write."""
     revision: _builtins.int
@@ -3522,6 +3624,7 @@ class Change(_message.Message):
     key_text: _builtins.str
     """The key as text. See KeyValue.key_text."""
     value_text: _builtins.str
+    """The value as text. See KeyValue.value_text."""
     refusal: _builtins.str
     """In a Take with `refused`, the reason that the consumer gave for refusing this change."""
     copied: _builtins.bool
@@ -3608,6 +3711,7 @@ class RefusedKey(_message.Message):
     REASON_FIELD_NUMBER: _builtins.int
     KEY_TEXT_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
+    """The key of the change."""
     reason: _builtins.str
     """A human-readable reason, visible to anyone who may read or write the key. Required, and truncated to 200 bytes.
     Start it with "not yet: " if you will retry the change soon: Changes.Wait then keeps waiting.
@@ -3658,7 +3762,9 @@ class MirrorRange(_message.Message):
     has_unstored_removals: _builtins.bool
     """With `promoted_revision`: true if, since the promotion, a key was removed and no consumer stored that removal."""
     @_builtins.property
-    def places(self) -> Global___Places: ...
+    def places(self) -> Global___Places:
+        """The range."""
+
     @_builtins.property
     def parts(self) -> _containers.RepeatedCompositeFieldContainer[Global___RangeRevision]:
         """With `promoted_revision`: the source's revisions that the mirror had reached when it was promoted, for each part of
@@ -3694,8 +3800,11 @@ class RangeRevision(_message.Message):
     PLACES_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
+    """The revision of its shard."""
     @_builtins.property
-    def places(self) -> Global___Places: ...
+    def places(self) -> Global___Places:
+        """The range."""
+
     def __init__(
         self,
         *,
@@ -3757,11 +3866,17 @@ class WatchRequest(_message.Message):
     packed: _builtins.bool
     """If true, the node may from now on pack several responses into one message: see WatchResponse.also."""
     @_builtins.property
-    def start(self) -> Global___WatchStart: ...
+    def start(self) -> Global___WatchStart:
+        """Starts the watch."""
+
     @_builtins.property
-    def cancel(self) -> Global___WatchCancel: ...
+    def cancel(self) -> Global___WatchCancel:
+        """Ends the watch."""
+
     @_builtins.property
-    def probe(self) -> Global___WatchProbe: ...
+    def probe(self) -> Global___WatchProbe:
+        """Asks how fresh all watches of the stream are."""
+
     def __init__(
         self,
         *,
@@ -3875,6 +3990,7 @@ class WatchPoint(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     group: _builtins.int
+    """The shard's id."""
     revision: _builtins.int
     """The last revision that was seen."""
     cluster_id: _builtins.str
@@ -3959,6 +4075,7 @@ class WatchResponse(_message.Message):
     ACCESS_VERSION_FIELD_NUMBER: _builtins.int
     TOKEN_FIELD_NUMBER: _builtins.int
     watch: _builtins.int
+    """The WatchRequest.watch that this response belongs to."""
     started: _builtins.bool
     """Set in the first response to a start."""
     caught_up: _builtins.bool
@@ -3970,8 +4087,9 @@ class WatchResponse(_message.Message):
     more than `age_ms` before the client sent that probe.
     """
     age_ms: _builtins.int
+    """With `probe`: an upper bound on the age of the watch's data, in ms."""
     access_version: _builtins.int
-    """Internal, sent to nodes in a message of its own: later responses need at least this version of the access table."""
+    """Internal: later responses need at least this version of the access table. Sent to nodes, in a message of its own."""
     @_builtins.property
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]:
         """The events. The events of one revision are never split across responses."""
@@ -4028,7 +4146,7 @@ Global___WatchResponse: _TypeAlias = WatchResponse  # noqa: Y015
 class Take(_message.Message):
     """---- only between nodes ----
 
-    Reads a page of a consumer's queue in one shard. Between nodes; clients call Changes.Take.
+    Internal: reads a page of a consumer's queue in one shard. Clients call Changes.Take.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -4047,6 +4165,7 @@ class Take(_message.Message):
     limit: _builtins.int
     """As in ChangesTakeRequest."""
     refused: _builtins.bool
+    """As in ChangesTakeRequest."""
     copy_number: _builtins.int
     """The shard answers BUSY until it has reached this Consumer.copy_number."""
     page_bytes: _builtins.int
@@ -4060,7 +4179,9 @@ class Take(_message.Message):
     peek: _builtins.bool
     """As in ChangesTakeRequest."""
     @_builtins.property
-    def places(self) -> Global___Places: ...
+    def places(self) -> Global___Places:
+        """The range to read."""
+
     def __init__(
         self,
         *,
@@ -4084,7 +4205,7 @@ Global___Take: _TypeAlias = Take  # noqa: Y015
 
 @_typing.final
 class ChangePage(_message.Message):
-    """All changes that a shard had queued for these places at this revision. The fields and their numbers match
+    """Internal: all changes that a shard had queued for these places at this revision. The fields and their numbers match
     ChangesTakeResponse, so a node can build that response from these bytes.
     """
 
@@ -4096,12 +4217,19 @@ class ChangePage(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     MIDDLE_FIELD_NUMBER: _builtins.int
     is_copy: _builtins.bool
+    """As in ChangesTakeResponse."""
     revision: _builtins.int
+    """The shard's revision when the page was read."""
     middle: _builtins.bytes
+    """In a copy: the place in the middle of the keys that are left."""
     @_builtins.property
-    def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Change]: ...
+    def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Change]:
+        """As in ChangesTakeResponse."""
+
     @_builtins.property
-    def places(self) -> Global___Places: ...
+    def places(self) -> Global___Places:
+        """The range that the page covers."""
+
     def __init__(
         self,
         *,
@@ -4121,8 +4249,8 @@ Global___ChangePage: _TypeAlias = ChangePage  # noqa: Y015
 
 @_typing.final
 class Confirm(_message.Message):
-    """Removes the changes of a ChangePage from the queue in one shard. Between nodes; clients call Changes.Confirm. The
-    result is that of a paged Delete.
+    """Internal: removes the changes of a ChangePage from the queue in one shard. Clients call Changes.Confirm. The result
+    is that of a paged Delete.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -4136,7 +4264,9 @@ class Confirm(_message.Message):
     READER_FIELD_NUMBER: _builtins.int
     LEASE_MS_FIELD_NUMBER: _builtins.int
     consumer: _builtins.int
+    """Consumer.id."""
     revision: _builtins.int
+    """As in ChangePage."""
     refused: _builtins.bool
     """As in its Take."""
     discard: _builtins.bool
@@ -4179,7 +4309,7 @@ Global___Confirm: _TypeAlias = Confirm  # noqa: Y015
 
 @_typing.final
 class MirrorStep(_message.Message):
-    """A write to the places of one shard that is part of a mirror. Between nodes; clients call Mirrors. Result.value is a
+    """Internal: a write to the places of one shard that is part of a mirror. Clients call Mirrors. Result.value is a
     MirrorStepResult.
     """
 
@@ -4223,12 +4353,19 @@ class MirrorStep(_message.Message):
     COMPLETE_MS_FIELD_NUMBER: _builtins.int
     ASKED_MS_FIELD_NUMBER: _builtins.int
     action: Global___MirrorStep.Action.ValueType
+    """What to do."""
     is_copy: _builtins.bool
+    """As in the page of MirrorsApplyRequest."""
     revision: _builtins.int
+    """The source's revision of the page, or the revision for ACTION_RENUMBER."""
     complete_ms: _builtins.int
+    """As in the page of MirrorsApplyRequest."""
     asked_ms: _builtins.int
+    """As in MirrorsApplyRequest."""
     @_builtins.property
-    def places(self) -> Global___Places: ...
+    def places(self) -> Global___Places:
+        """The range that the step concerns."""
+
     @_builtins.property
     def mirror(self) -> _types_pb2.Mirror:
         """The caller's view of the namespace's mirror settings. A shard with different settings answers BUSY."""
@@ -4259,6 +4396,8 @@ Global___MirrorStep: _TypeAlias = MirrorStep  # noqa: Y015
 
 @_typing.final
 class MirrorStepResult(_message.Message):
+    """Internal: the result of a MirrorStep."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     NEXT_FIELD_NUMBER: _builtins.int
@@ -4273,15 +4412,18 @@ class MirrorStepResult(_message.Message):
     clock_ms: _builtins.int
     """As in MirrorsApplyResponse."""
     overwritten: _builtins.int
+    """As in MirrorsApplyResponse."""
     deleted: _builtins.int
+    """As in MirrorsApplyResponse."""
     revision: _builtins.int
+    """Without an action: the highest revision that the shard has, or has seen in a page."""
     @_builtins.property
     def replaced(self) -> _containers.RepeatedCompositeFieldContainer[Global___Change]:
         """The `key` of each change holds its place."""
 
     @_builtins.property
     def range(self) -> Global___MirrorRange:
-        """Without an action: the state of the places, and the highest revision that the shard has or has seen in a page."""
+        """Without an action: the state of the places."""
 
     def __init__(
         self,

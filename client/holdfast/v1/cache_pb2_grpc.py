@@ -135,7 +135,9 @@ class CacheServicer:
     """
 
     def Get(self, request, context):
-        """Reads one key. If the key does not exist, the call succeeds and `found` is false.
+        """Reads one key. If the key does not exist, the call succeeds and `found` is false. For example:
+
+        {"key": {"key_text": "device/17/mode"}, "text": true}
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -143,7 +145,9 @@ class CacheServicer:
 
     def Put(self, request, context):
         """Writes one key, with an optional TTL (time to live) and an optional condition. If the condition does not hold, the
-        call fails with CONDITION_FAILED.
+        call fails with CONDITION_FAILED. For example:
+
+        {"key": {"key_text": "device/17/mode"}, "value_text": "eco", "put": {"ttl_ms": 60000}}
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -813,8 +817,8 @@ class WatchServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Watch(self, request_iterator, context):
-        """Multiplexes many watches on one stream, for the Python SDK and for nodes. Each watch covers one shard on the node
-        that you call. Other clients should use WatchPrefix.
+        """Internal: the Python SDK and nodes multiplex many watches on this stream. Each watch covers one shard on the node
+        that they call. Other clients use WatchPrefix.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

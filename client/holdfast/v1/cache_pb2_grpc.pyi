@@ -4,10 +4,6 @@ isort:skip_file
 Reads, writes and watches of keys. The file is ordered from everyday use to internals, so you can stop reading at
 "For the Python SDK and for nodes".
 
-  grpcurl -plaintext -d '{"key": {"key_text": "device/17/mode"}, "value_text": "eco", "put": {"ttl_ms": 60000}}' \\
-    127.0.0.1:7400 holdfast.v1.Cache/Put
-  grpcurl -plaintext -d '{"key": {"key_text": "device/17/mode"}, "text": true}' 127.0.0.1:7400 holdfast.v1.Cache/Get
-
 Configure your channel with the addresses of all nodes and with service_config.json, which is next to this file and
 contains the retry policy. Errors and read levels are defined in types.proto.
 """
@@ -53,10 +49,15 @@ class CacheStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> CacheAsyncStub: ...
     Get: _grpc.UnaryUnaryMultiCallable[_cache_pb2.GetRequest, _cache_pb2.GetResponse]
-    """Reads one key. If the key does not exist, the call succeeds and `found` is false."""
+    """Reads one key. If the key does not exist, the call succeeds and `found` is false. For example:
+
+      {"key": {"key_text": "device/17/mode"}, "text": true}
+    """
     Put: _grpc.UnaryUnaryMultiCallable[_cache_pb2.PutRequest, _cache_pb2.PutResponse]
     """Writes one key, with an optional TTL (time to live) and an optional condition. If the condition does not hold, the
-    call fails with CONDITION_FAILED.
+    call fails with CONDITION_FAILED. For example:
+
+      {"key": {"key_text": "device/17/mode"}, "value_text": "eco", "put": {"ttl_ms": 60000}}
     """
     Delete: _grpc.UnaryUnaryMultiCallable[_cache_pb2.DeleteRequest, _cache_pb2.DeleteResponse]
     """Deletes one key, all keys with a prefix, or a range of keys. If nothing matches, the call succeeds and `deleted` is
@@ -132,10 +133,15 @@ class CacheAsyncStub(CacheStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Get: _aio.UnaryUnaryMultiCallable[_cache_pb2.GetRequest, _cache_pb2.GetResponse]  # type: ignore[assignment]
-    """Reads one key. If the key does not exist, the call succeeds and `found` is false."""
+    """Reads one key. If the key does not exist, the call succeeds and `found` is false. For example:
+
+      {"key": {"key_text": "device/17/mode"}, "text": true}
+    """
     Put: _aio.UnaryUnaryMultiCallable[_cache_pb2.PutRequest, _cache_pb2.PutResponse]  # type: ignore[assignment]
     """Writes one key, with an optional TTL (time to live) and an optional condition. If the condition does not hold, the
-    call fails with CONDITION_FAILED.
+    call fails with CONDITION_FAILED. For example:
+
+      {"key": {"key_text": "device/17/mode"}, "value_text": "eco", "put": {"ttl_ms": 60000}}
     """
     Delete: _aio.UnaryUnaryMultiCallable[_cache_pb2.DeleteRequest, _cache_pb2.DeleteResponse]  # type: ignore[assignment]
     """Deletes one key, all keys with a prefix, or a range of keys. If nothing matches, the call succeeds and `deleted` is
@@ -214,7 +220,10 @@ class CacheServicer(metaclass=_abc_1.ABCMeta):
         request: _cache_pb2.GetRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cache_pb2.GetResponse, _abc.Awaitable[_cache_pb2.GetResponse]]:
-        """Reads one key. If the key does not exist, the call succeeds and `found` is false."""
+        """Reads one key. If the key does not exist, the call succeeds and `found` is false. For example:
+
+          {"key": {"key_text": "device/17/mode"}, "text": true}
+        """
 
     @_abc_1.abstractmethod
     def Put(
@@ -223,7 +232,9 @@ class CacheServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cache_pb2.PutResponse, _abc.Awaitable[_cache_pb2.PutResponse]]:
         """Writes one key, with an optional TTL (time to live) and an optional condition. If the condition does not hold, the
-        call fails with CONDITION_FAILED.
+        call fails with CONDITION_FAILED. For example:
+
+          {"key": {"key_text": "device/17/mode"}, "value_text": "eco", "put": {"ttl_ms": 60000}}
         """
 
     @_abc_1.abstractmethod
@@ -386,8 +397,8 @@ class WatchStub:
     - FAILED_PRECONDITION (READ_ONLY): the namespace has handed over to a successor, which the message names.
     """
     Watch: _grpc.StreamStreamMultiCallable[_cache_pb2.WatchRequest, _cache_pb2.WatchResponse]
-    """Multiplexes many watches on one stream, for the Python SDK and for nodes. Each watch covers one shard on the node
-    that you call. Other clients should use WatchPrefix.
+    """Internal: the Python SDK and nodes multiplex many watches on this stream. Each watch covers one shard on the node
+    that they call. Other clients use WatchPrefix.
     """
 
 @_typing.type_check_only
@@ -411,8 +422,8 @@ class WatchAsyncStub(WatchStub):
     - FAILED_PRECONDITION (READ_ONLY): the namespace has handed over to a successor, which the message names.
     """
     Watch: _aio.StreamStreamMultiCallable[_cache_pb2.WatchRequest, _cache_pb2.WatchResponse]  # type: ignore[assignment]
-    """Multiplexes many watches on one stream, for the Python SDK and for nodes. Each watch covers one shard on the node
-    that you call. Other clients should use WatchPrefix.
+    """Internal: the Python SDK and nodes multiplex many watches on this stream. Each watch covers one shard on the node
+    that they call. Other clients use WatchPrefix.
     """
 
 class WatchServicer(metaclass=_abc_1.ABCMeta):
@@ -445,8 +456,8 @@ class WatchServicer(metaclass=_abc_1.ABCMeta):
         request_iterator: _MaybeAsyncIterator[_cache_pb2.WatchRequest],
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cache_pb2.WatchResponse], _abc.AsyncIterator[_cache_pb2.WatchResponse]]:
-        """Multiplexes many watches on one stream, for the Python SDK and for nodes. Each watch covers one shard on the node
-        that you call. Other clients should use WatchPrefix.
+        """Internal: the Python SDK and nodes multiplex many watches on this stream. Each watch covers one shard on the node
+        that they call. Other clients use WatchPrefix.
         """
 
 def add_WatchServicer_to_server(servicer: WatchServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -288,6 +288,7 @@ class ChangesWaitRequest(_message.Message):
     namespace: _builtins.str
     """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     key: _builtins.bytes
+    """The key that you have written."""
     revision: _builtins.int
     """The revision of the write to wait for. Without it, the call flushes the key: it waits for the latest change that
     was acknowledged since the consumer was created. Success then says nothing about an older write.

@@ -93,6 +93,7 @@ class GetStatusResponse(_message.Message):
     PLANS_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
+    """The name of the cluster."""
     node: _builtins.int
     """The answering node."""
     gathered_ms: _builtins.int
@@ -104,6 +105,7 @@ class GetStatusResponse(_message.Message):
     leader or node changes, a large cluster returns the same statistics for up to three such intervals.
     """
     map_version: _builtins.str
+    """Send this in the next request, to get `map` only if it has changed."""
     placement_problem: _builtins.str
     """A human-readable reason why the placement leader did not answer. Empty if it did. If set, the plans and the stored
     node settings are from the leader's last answer.
@@ -136,24 +138,25 @@ class GetStatusResponse(_message.Message):
 
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[_placement_pb2.Node]:
-        """The following fields need the MONITOR permission.
-
-        The nodes. A node that did not answer is DOWN, and has a `problem`.
-        """
+        """The nodes. A node that did not answer is DOWN, and has a `problem`. Needs the MONITOR permission."""
 
     @_builtins.property
     def placement(self) -> _types_pb2.Shard:
-        """The placement group, and its state."""
+        """The placement group. Needs the MONITOR permission."""
 
     @_builtins.property
-    def placement_status(self) -> Global___ShardStatus: ...
+    def placement_status(self) -> Global___ShardStatus:
+        """The state of the placement group. Needs the MONITOR permission."""
+
     @_builtins.property
     def plans(self) -> _containers.RepeatedCompositeFieldContainer[_placement_pb2.Plan]:
-        """The plans in progress, newest first. At most 100."""
+        """The plans in progress, newest first. At most 100. Needs the MONITOR permission."""
 
     @_builtins.property
     def replicas(self) -> _containers.MessageMap[_builtins.int, _placement_pb2.ReplicaStatus]:
-        """The replicas of the requested `group` that answered, by node id. See ListReplicasRequest.for_status."""
+        """The replicas of the requested `group` that answered, by node id. See ListReplicasRequest.for_status. Needs the
+        MONITOR permission.
+        """
 
     def __init__(
         self,
@@ -225,6 +228,7 @@ class Finding(_message.Message):
     JOB_FIELD_NUMBER: _builtins.int
     MORE_FIELD_NUMBER: _builtins.int
     severity: Global___Finding.Severity.ValueType
+    """How urgent the problem is."""
     kind: _builtins.str
     """A machine-readable name, such as "node-down" or "no-leader". More kinds may be added."""
     text: _builtins.str
@@ -232,10 +236,13 @@ class Finding(_message.Message):
     advice: _builtins.str
     """What to do about it, with commands in backticks. May be empty."""
     node: _builtins.int
-    """What the finding is about. Each of these four fields is 0 or empty if it does not apply."""
+    """The node that the finding is about, or 0."""
     group: _builtins.int
+    """The shard that the finding is about, or 0."""
     namespace: _builtins.str
+    """The namespace that the finding is about, or empty."""
     job: _builtins.str
+    """The job that the finding is about, or empty."""
     more: _builtins.int
     """At most 3 findings of each kind are listed. In the last of them, this is the number that were omitted."""
     def __init__(
@@ -261,6 +268,8 @@ Global___Finding: _TypeAlias = Finding  # noqa: Y015
 
 @_typing.final
 class ShardStatus(_message.Message):
+    """The state of one shard."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     class _State:
@@ -271,6 +280,7 @@ class ShardStatus(_message.Message):
         DESCRIPTOR: _descriptor.EnumDescriptor
         STATE_UNSPECIFIED: ShardStatus._State.ValueType  # 0
         STATE_HEALTHY: ShardStatus._State.ValueType  # 1
+        """The shard is serving with all its replicas."""
         STATE_DEGRADED: ShardStatus._State.ValueType  # 2
         """The shard is serving, but a replica does not answer, has stopped, is far behind, is on a full disk, or is
         missing.
@@ -281,6 +291,7 @@ class ShardStatus(_message.Message):
     class State(_State, metaclass=_StateEnumTypeWrapper): ...
     STATE_UNSPECIFIED: ShardStatus.State.ValueType  # 0
     STATE_HEALTHY: ShardStatus.State.ValueType  # 1
+    """The shard is serving with all its replicas."""
     STATE_DEGRADED: ShardStatus.State.ValueType  # 2
     """The shard is serving, but a replica does not answer, has stopped, is far behind, is on a full disk, or is
     missing.
@@ -296,14 +307,17 @@ class ShardStatus(_message.Message):
     LAG_FIELD_NUMBER: _builtins.int
     CHANGES_PER_S_FIELD_NUMBER: _builtins.int
     group: _builtins.int
+    """The shard's id."""
     state: Global___ShardStatus.State.ValueType
+    """Whether it serves."""
     leader: _builtins.int
     """The id of the leader's node. 0 if no leader is known."""
     keys: _builtins.int
-    """The shard's size in keys and bytes. Absent if no replica that is known to be up to date has answered, or if the
-    caller has permission neither to monitor nor to read all keys of the namespace.
+    """The number of its keys. Absent if no replica that is known to be up to date has answered, or if the caller has
+    permission neither to monitor nor to read all keys of the namespace.
     """
     bytes: _builtins.int
+    """The size of its keys. Absent whenever `keys` is."""
     changes_per_s: _builtins.int
     """How fast the shard's revision has grown since the previous poll. Absent unless both polls knew the shard's size."""
     @_builtins.property
@@ -345,6 +359,8 @@ Global___ShardStatus: _TypeAlias = ShardStatus  # noqa: Y015
 
 @_typing.final
 class NamespaceStatus(_message.Message):
+    """The state of one namespace."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     NAMESPACE_FIELD_NUMBER: _builtins.int
@@ -415,22 +431,31 @@ class Rates(_message.Message):
     WRITE_LATENCY_FIELD_NUMBER: _builtins.int
     IS_PARTIAL_FIELD_NUMBER: _builtins.int
     reads_per_s: _builtins.float
+    """Reads per second."""
     writes_per_s: _builtins.float
+    """Writes per second."""
     read_bytes_per_s: _builtins.float
+    """Bytes of read results per second."""
     write_bytes_per_s: _builtins.float
+    """Bytes of write requests per second."""
     evictions_per_s: _builtins.float
+    """Evicted keys per second."""
     expiries_per_s: _builtins.float
+    """Expired keys per second."""
     refusals_per_s: _builtins.float
+    """Failed operations per second."""
     hit_ratio: _builtins.float
     """The fraction of gets that found their key, 0 to 1. Absent if there were no gets."""
     is_partial: _builtins.bool
     """True if a node did not return its counters, so its operations are missing."""
     @_builtins.property
     def read_latency(self) -> Global___Latency:
-        """Latencies as measured inside the nodes. Each is absent if there were no such operations."""
+        """The latency of reads, as measured inside the nodes. Absent if there were none."""
 
     @_builtins.property
-    def write_latency(self) -> Global___Latency: ...
+    def write_latency(self) -> Global___Latency:
+        """The latency of writes, as measured inside the nodes. Absent if there were none."""
+
     def __init__(
         self,
         *,
@@ -466,8 +491,11 @@ class Latency(_message.Message):
     P90_MS_FIELD_NUMBER: _builtins.int
     P99_MS_FIELD_NUMBER: _builtins.int
     p50_ms: _builtins.float
+    """The median, in ms."""
     p90_ms: _builtins.float
+    """The 90th percentile, in ms."""
     p99_ms: _builtins.float
+    """The 99th percentile, in ms."""
     def __init__(
         self,
         *,
@@ -503,9 +531,7 @@ class ListEventsRequest(_message.Message):
     within_ms: _builtins.int
     """Lists only events that happened or were ongoing within this many ms before now. Default: no limit."""
     local: _builtins.bool
-    """If true, returns only the answering node's own list, complete and unsorted. Nodes use this to query each other.
-    Needs the MONITOR permission.
-    """
+    """Internal: returns only the answering node's own list, complete and unsorted. Needs the MONITOR permission."""
     host: _builtins.str
     """Lists only events about the nodes on this host, or at this HOST:PORT. Default: all hosts."""
     @_builtins.property
@@ -571,6 +597,8 @@ Global___ListEventsResponse: _TypeAlias = ListEventsResponse  # noqa: Y015
 
 @_typing.final
 class MissingNode(_message.Message):
+    """A node that has not contributed to a response."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     NODE_FIELD_NUMBER: _builtins.int
@@ -651,19 +679,23 @@ class ClusterEvent(_message.Message):
     or feature level.
     """
     severity: Global___Finding.Severity.ValueType
+    """How much it matters."""
     text: _builtins.str
     """A human-readable description, which may quote names."""
     node: _builtins.int
-    """What the event is about. Each of these four fields is 0 or empty if it does not apply, or if the event concerns
-    several.
-    """
+    """The node that the event is about. 0 if it concerns none or several."""
     group: _builtins.int
+    """The shard that the event is about. 0 if it concerns none or several."""
     namespace: _builtins.str
+    """The namespace that the event is about. Empty if it concerns none or several."""
     job: _builtins.str
+    """The job that the event is about. Empty if it concerns none or several."""
     count: _builtins.int
     """How many times it happened between `time_ms` and `last_ms`. At least 1."""
     state: Global___ClusterEvent.State.ValueType
+    """Whether the event is over."""
     last_ms: _builtins.int
+    """In ms since 1970. Its meaning depends on `state`."""
     home: _builtins.int
     """Only with `local`, for a finding: the Namespace.home that its namespace had at the time."""
     address: _builtins.str
@@ -727,9 +759,7 @@ class ListSamplesRequest(_message.Message):
     LOCAL_FIELD_NUMBER: _builtins.int
     HOMES_FIELD_NUMBER: _builtins.int
     local: _builtins.bool
-    """If true, returns only the answering node's own samples, with `counts`. Nodes use this to query each other. Needs
-    the MONITOR permission.
-    """
+    """Internal: returns only the answering node's own samples, with `counts`. Needs the MONITOR permission."""
     @_builtins.property
     def namespaces(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The namespaces whose rates to sum, at most 1000. You need the MONITOR permission, or permission to read all keys of
@@ -839,7 +869,7 @@ class Sample(_message.Message):
 
     @_typing.final
     class Size(_message.Message):
-        """The size of the shards that this node leads in one namespace. `sizes` has the 50 largest namespaces."""
+        """The shards that this node leads in one namespace."""
 
         DESCRIPTOR: _descriptor.Descriptor
 
@@ -847,7 +877,9 @@ class Sample(_message.Message):
         LED_SHARDS_FIELD_NUMBER: _builtins.int
         SHARDS_FIELD_NUMBER: _builtins.int
         bytes: _builtins.int
+        """Their size in bytes."""
         led_shards: _builtins.int
+        """Their number."""
         shards: _builtins.int
         """The number of shards in the whole namespace."""
         def __init__(
@@ -922,8 +954,9 @@ class Sample(_message.Message):
     not counted.
     """
     span_ms: _builtins.int
+    """Only with `local`: the length of the interval, in ms."""
     is_cut: _builtins.bool
-    """True if some namespaces are included only in that total."""
+    """Only with `local`: true if some namespaces are included only in that total."""
     @_builtins.property
     def rates(self) -> Global___Rates:
         """Absent if the caller may not see any rates. Each node keeps separate counts only for the 50 busiest namespaces of
@@ -936,16 +969,17 @@ class Sample(_message.Message):
 
     @_builtins.property
     def counts(self) -> _containers.MessageMap[_builtins.str, _placement_pb2.NamespaceCounts]:
-        """The following fields are set only with `local`.
-
-        The operations during `span_ms`, by namespace. The name "" holds the total, as in GetStatusResponse.rates.
+        """Only with `local`: the operations during `span_ms`, by namespace. The name "" holds the total, as in
+        GetStatusResponse.rates.
         """
 
     @_builtins.property
-    def sizes(self) -> _containers.MessageMap[_builtins.str, Global___Sample.Size]: ...
+    def sizes(self) -> _containers.MessageMap[_builtins.str, Global___Sample.Size]:
+        """Only with `local`: the 50 largest namespaces, by name."""
+
     @_builtins.property
     def homes(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
-        """The Namespace.home of each namespace in `counts` and `sizes`. A missing entry means 0."""
+        """Only with `local`: the Namespace.home of each namespace in `counts` and `sizes`. A missing entry means 0."""
 
     def __init__(
         self,
@@ -972,7 +1006,7 @@ Global___Sample: _TypeAlias = Sample  # noqa: Y015
 
 @_typing.final
 class NodeSample(_message.Message):
-    """One node's load. The fields have the same meanings as in Node."""
+    """One node's load."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -980,8 +1014,11 @@ class NodeSample(_message.Message):
     MEMORY_USED_BYTES_FIELD_NUMBER: _builtins.int
     LEADERS_FIELD_NUMBER: _builtins.int
     busy_percent: _builtins.int
+    """As in Node."""
     memory_used_bytes: _builtins.int
+    """As in Node."""
     leaders: _builtins.int
+    """As in Node."""
     def __init__(
         self,
         *,
@@ -1028,7 +1065,9 @@ class ListJobsResponse(_message.Message):
         """The jobs, including rollouts, ordered by namespace and name."""
 
     @_builtins.property
-    def workers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Worker]: ...
+    def workers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Worker]:
+        """The workers that are running."""
+
     def __init__(
         self,
         *,
@@ -1068,7 +1107,9 @@ class Job(_message.Message):
     RISKS_FIELD_NUMBER: _builtins.int
     CURRENT_MS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
+    """The namespace that the job belongs to."""
     name: _builtins.str
+    """The job's name."""
     kind: _builtins.str
     """The kind of job, such as write-behind, follow, mirror, mqtt or rollout. Empty if its definition cannot be read."""
     destination: _builtins.str
@@ -1082,11 +1123,11 @@ class Job(_message.Message):
     problem: _builtins.str
     """A human-readable reason why the job is not working. Empty if nothing is wrong."""
     doing: _builtins.str
-    """The activity that the job last reported, such as "copying". For a finite task, `done` and `total` show its
-    progress. Each is absent if it does not apply.
-    """
+    """The activity that the job last reported, such as "copying". Empty if there is none."""
     done: _builtins.int
+    """For a finite task, how much of `total` is done."""
     total: _builtins.int
+    """For a finite task, its size. Absent if it is not known."""
     lag_s: _builtins.float
     """The age in seconds of the oldest change that has not reached the destination. Absent if it is not known or the job
     is not running.
@@ -1165,7 +1206,9 @@ class Worker(_message.Message):
     KINDS_FIELD_NUMBER: _builtins.int
     DESTINATIONS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """The worker's name."""
     version: _builtins.str
+    """Its version of Holdfast."""
     @_builtins.property
     def kinds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The kinds of job that the worker supports."""

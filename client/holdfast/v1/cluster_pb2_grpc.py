@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class ClusterStub:
-    """Any user may call any node. Responses contain only what the caller has permission to see.
+    """Shows the state of the whole cluster. Any user may call any node. Responses contain only what the caller has
+    permission to see.
     """
 
     def __init__(self, channel):
@@ -58,7 +59,8 @@ class ClusterStub:
 
 
 class ClusterServicer:
-    """Any user may call any node. Responses contain only what the caller has permission to see.
+    """Shows the state of the whole cluster. Any user may call any node. Responses contain only what the caller has
+    permission to see.
     """
 
     def GetStatus(self, request, context):
@@ -125,7 +127,8 @@ def add_ClusterServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Cluster:
-    """Any user may call any node. Responses contain only what the caller has permission to see.
+    """Shows the state of the whole cluster. Any user may call any node. Responses contain only what the caller has
+    permission to see.
     """
 
     @staticmethod

@@ -27,7 +27,9 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class ClusterStub:
-    """Any user may call any node. Responses contain only what the caller has permission to see."""
+    """Shows the state of the whole cluster. Any user may call any node. Responses contain only what the caller has
+    permission to see.
+    """
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -50,7 +52,9 @@ class ClusterStub:
 
 @_typing.type_check_only
 class ClusterAsyncStub(ClusterStub):
-    """Any user may call any node. Responses contain only what the caller has permission to see."""
+    """Shows the state of the whole cluster. Any user may call any node. Responses contain only what the caller has
+    permission to see.
+    """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetStatus: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetStatusRequest, _cluster_pb2.GetStatusResponse]  # type: ignore[assignment]
@@ -69,7 +73,9 @@ class ClusterAsyncStub(ClusterStub):
     """Returns rates and load over the last hour, for charts. The data is gathered in the same way as for ListEvents."""
 
 class ClusterServicer(metaclass=_abc_1.ABCMeta):
-    """Any user may call any node. Responses contain only what the caller has permission to see."""
+    """Shows the state of the whole cluster. Any user may call any node. Responses contain only what the caller has
+    permission to see.
+    """
 
     @_abc_1.abstractmethod
     def GetStatus(

@@ -50,13 +50,13 @@ class DevicesUpdateRequest(_message.Message):
     device: _builtins.str
     """The device's name, 1..768 bytes. Required."""
     desired: _builtins.str
-    """A merge patch for `desired`, as JSON text. Set at least one of the three patches. A section without a patch is left
-    unchanged.
+    """A merge patch for `desired`, as JSON inside a string: in grpcurl, "desired": "{\\"mode\\": \\"eco\\"}". Set at least
+    one of the three patches. A section without a patch is left unchanged.
     """
     reported: _builtins.str
-    """A merge patch for `reported`, as JSON text."""
+    """A merge patch for `reported`, as JSON inside a string."""
     labels: _builtins.str
-    """A merge patch for `labels`, as JSON text."""
+    """A merge patch for `labels`, as JSON inside a string."""
     replace: _builtins.bool
     """If true, each patch replaces its whole section, so fields that it does not contain are deleted."""
     if_revision: _builtins.int
@@ -92,21 +92,19 @@ class DevicesUpdateRequest(_message.Message):
     with_documents: _builtins.bool
     """If true, the response includes the whole document before and after the update, in `previous` and `current`."""
     from_device: _builtins.bool
-    """The next four fields are for gateways that act on behalf of devices.
-
-    True if the device itself sent the `desired` patch. If the patch deletes or restates a value that the device has
-    fetched, it counts only as an acknowledgement, so a rollout keeps ownership of the field. So does a former
-    default, until the device has reported the field's present value. In a namespace that follows a table, such an
-    acknowledgement changes nothing, and any other patch is INVALID.
+    """For gateways: true if the device itself sent the `desired` patch. If the patch deletes or restates a value that the
+    device has fetched, it counts only as an acknowledgement, so a rollout keeps ownership of the field. So does a
+    former default, until the device has reported the field's present value. In a namespace that follows a table, such
+    an acknowledgement changes nothing, and any other patch is INVALID.
     """
     unheard: _builtins.bool
-    """True if the report is not a sign of life, for example because it may be an MQTT last will. It then does not update
-    `heard_ms`, and does not count as the device's answer to a rollout. Without `from_device`, the fields that it changes
-    are `unverified`, like those of an import.
+    """For gateways: true if the report is not a sign of life, for example because it may be an MQTT last will. It then
+    does not update `heard_ms`, and does not count as the device's answer to a rollout. Without `from_device`, the
+    fields that it changes are `unverified`, like those of an import.
     """
     delayed_ms: _builtins.int
-    """How long ago the device sent the report, in ms, if it has waited in a queue. A rollout takes it as a sign of life at
-    that time. If you do not know how long it has waited, send 2^32 - 1.
+    """For gateways: how long ago the device sent the report, in ms, if it has waited in a queue. A rollout takes it as a
+    sign of life at that time. If you do not know how long it has waited, send 2^32 - 1.
     """
     with_token: _builtins.bool
     """If true, the response includes a session token for read-your-writes."""
@@ -118,8 +116,9 @@ class DevicesUpdateRequest(_message.Message):
 
     @_builtins.property
     def connection(self) -> Global___DeviceConnectionNote:
-        """Records what an MQTT bridge has seen of the device's connection. Send it without any patches or options. It never
-        creates a document, and changes no section. The response has only `version`, which is 0 if there is no document.
+        """Internal: records what an MQTT bridge has seen of the device's connection. Send it without any patches or options.
+        It never creates a document, and changes no section. The response has only `version`, which is 0 if there is no
+        document.
         """
 
     @_builtins.property
@@ -242,7 +241,7 @@ Global___DeviceRow: _TypeAlias = DeviceRow  # noqa: Y015
 
 @_typing.final
 class DeviceConnectionNote(_message.Message):
-    """What an MQTT bridge has seen of a device's connection. See docs/internals/devices.md."""
+    """Internal: what an MQTT bridge has seen of a device's connection. See docs/internals/devices.md."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -327,7 +326,7 @@ Global___DeviceConnectionNote: _TypeAlias = DeviceConnectionNote  # noqa: Y015
 
 @_typing.final
 class DeviceConnectionEvent(_message.Message):
-    """A device has connected or disconnected."""
+    """Internal: a device has connected or disconnected."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -363,6 +362,7 @@ class DeviceConnectionEvent(_message.Message):
     UNNOTICED_MS_FIELD_NUMBER: _builtins.int
     BRIEF_FIELD_NUMBER: _builtins.int
     kind: Global___DeviceConnectionEvent.Kind.ValueType
+    """What happened."""
     ago_ms: _builtins.int
     """How long ago the broker noticed the event, in ms."""
     unnoticed_ms: _builtins.int
@@ -553,6 +553,8 @@ Global___DevicesHistoryResponse: _TypeAlias = DevicesHistoryResponse  # noqa: Y0
 
 @_typing.final
 class DeviceFieldChange(_message.Message):
+    """One change of one field."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     REVISION_FIELD_NUMBER: _builtins.int
@@ -727,18 +729,26 @@ class DevicesGetRequest(_message.Message):
         DESCRIPTOR: _descriptor.EnumDescriptor
         LEVEL_UNSPECIFIED: DevicesGetRequest._Level.ValueType  # 0
         LEVEL_LINEARIZABLE: DevicesGetRequest._Level.ValueType  # 1
+        """Sees every write that was acknowledged before the read began."""
         LEVEL_SESSION: DevicesGetRequest._Level.ValueType  # 2
+        """Sees everything that `token` covers."""
         LEVEL_BOUNDED: DevicesGetRequest._Level.ValueType  # 3
+        """The data is at most `bound_ms` old."""
         LEVEL_ANY: DevicesGetRequest._Level.ValueType  # 4
+        """Returns whatever the replica has, however old. It works even without a quorum."""
 
     class Level(_Level, metaclass=_LevelEnumTypeWrapper):
         """The read level, with the same meanings as holdfast.v1.Level in types.proto."""
 
     LEVEL_UNSPECIFIED: DevicesGetRequest.Level.ValueType  # 0
     LEVEL_LINEARIZABLE: DevicesGetRequest.Level.ValueType  # 1
+    """Sees every write that was acknowledged before the read began."""
     LEVEL_SESSION: DevicesGetRequest.Level.ValueType  # 2
+    """Sees everything that `token` covers."""
     LEVEL_BOUNDED: DevicesGetRequest.Level.ValueType  # 3
+    """The data is at most `bound_ms` old."""
     LEVEL_ANY: DevicesGetRequest.Level.ValueType  # 4
+    """Returns whatever the replica has, however old. It works even without a quorum."""
 
     class _View:
         ValueType = _typing.NewType("ValueType", _builtins.int)
@@ -847,6 +857,8 @@ Global___DevicesGetResponse: _TypeAlias = DevicesGetResponse  # noqa: Y015
 
 @_typing.final
 class DeviceDocument(_message.Message):
+    """All that the cluster knows of one device."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     @_typing.final
@@ -1102,6 +1114,8 @@ Global___DeviceConnection: _TypeAlias = DeviceConnection  # noqa: Y015
 
 @_typing.final
 class DeviceSection(_message.Message):
+    """The desired settings, the reported state or the labels of a device."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     JSON_FIELD_NUMBER: _builtins.int
@@ -1110,7 +1124,7 @@ class DeviceSection(_message.Message):
     FIELDS_FIELD_NUMBER: _builtins.int
     PARTIAL_FIELD_NUMBER: _builtins.int
     json: _builtins.str
-    """The section's content, as a JSON object."""
+    """The section's content, as a JSON object inside a string."""
     revision: _builtins.int
     """The revision of the section's last change, or 0 if it was never changed. Revisions increase, but not consecutively."""
     point: _builtins.str
@@ -1327,7 +1341,9 @@ class DevicesListRequest(_message.Message):
     limit: _builtins.int
     """The maximum number of documents in the page, 1..1000. Default: 100."""
     page: _builtins.bytes
-    """The `next` of the previous page. Leave it empty for the first page."""
+    """The `next` of the previous page, unchanged. It is no page number, and anything else is INVALID. Leave it empty for
+    the first page.
+    """
     with_fields: _builtins.bool
     """If true, the `fields` of each section are returned too."""
     @_builtins.property
@@ -1371,7 +1387,9 @@ class DevicesListResponse(_message.Message):
     age_ms: _builtins.int
     """In a mirror, an upper bound on the age of the data, in ms. 0 in the primary cluster."""
     @_builtins.property
-    def documents(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceDocument]: ...
+    def documents(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceDocument]:
+        """The documents of this page."""
+
     @_builtins.property
     def scan(self) -> Global___DeviceScan:
         """Present if the index could not narrow the search for this page."""
@@ -1436,12 +1454,14 @@ class DevicesFindRequest(_message.Message):
     limit: _builtins.int
     """The maximum number of documents in the page, 1..1000. Default: 100."""
     page: _builtins.bytes
-    """The `next` of the previous page. Leave it empty for the first page."""
+    """The `next` of the previous page, unchanged. It is no page number, and anything else is INVALID. Leave it empty for
+    the first page.
+    """
     with_fields: _builtins.bool
     """If true, the `fields` of each section are returned too."""
     until: _builtins.bytes
     """Ends the listing before this place. To read several shards at once, begin one listing for each, with the shard's
-    start as `page` and its end as `until`.
+    start as `page` and its end as `until`, even if that is empty. With `until`, any place is accepted as `page`.
     """
     as_export: _builtins.bool
     """If true, the response has `exported` in place of `documents`, which is several times as fast."""
@@ -1457,14 +1477,16 @@ class DevicesFindRequest(_message.Message):
         limit: _builtins.int = ...,
         page: _builtins.bytes = ...,
         with_fields: _builtins.bool = ...,
-        until: _builtins.bytes = ...,
+        until: _builtins.bytes | None = ...,
         as_export: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["selection", b"selection"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_until", b"_until", "selection", b"selection", "until", b"until"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["as_export", b"as_export", "limit", b"limit", "namespace", b"namespace", "page", b"page", "selection", b"selection", "until", b"until", "with_fields", b"with_fields"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_until", b"_until", "as_export", b"as_export", "limit", b"limit", "namespace", b"namespace", "page", b"page", "selection", b"selection", "until", b"until", "with_fields", b"with_fields"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__until: _TypeAlias = _typing.Literal["until"]  # noqa: Y015
+    _WhichOneofArgType__until: _TypeAlias = _typing.Literal["_until", b"_until"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__until) -> _WhichOneofReturnType__until | None: ...
 
 Global___DevicesFindRequest: _TypeAlias = DevicesFindRequest  # noqa: Y015
 
@@ -1483,7 +1505,9 @@ class DevicesFindResponse(_message.Message):
     age_ms: _builtins.int
     """In a mirror, an upper bound on the age of the data, in ms. 0 in the primary cluster."""
     @_builtins.property
-    def documents(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceDocument]: ...
+    def documents(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceDocument]:
+        """The documents of this page. It can be empty even though more pages follow."""
+
     @_builtins.property
     def doubts(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceDoubt]:
         """The devices examined for this page for which a condition had no clear answer."""
@@ -1571,6 +1595,7 @@ class DeviceDoubt(_message.Message):
     about: _builtins.str
     """The condition, or the path in `by`, that this concerns."""
     kind: Global___DeviceDoubt.Kind.ValueType
+    """Why the answer is not clear."""
     count: _builtins.int
     """The number of such devices."""
     device: _builtins.str
@@ -1611,7 +1636,7 @@ class DevicesCountRequest(_message.Message):
     the whole count must finish within the call's deadline.
     """
     page: _builtins.bytes
-    """With `paged`, the `next` of the previous response."""
+    """With `paged`, the `next` of the previous response, unchanged. Anything else is INVALID."""
     until: _builtins.bytes
     """As in DevicesFindRequest."""
     @_builtins.property
@@ -1632,13 +1657,15 @@ class DevicesCountRequest(_message.Message):
         by: _abc.Iterable[_builtins.str] | None = ...,
         paged: _builtins.bool = ...,
         page: _builtins.bytes = ...,
-        until: _builtins.bytes = ...,
+        until: _builtins.bytes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["selection", b"selection"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_until", b"_until", "selection", b"selection", "until", b"until"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "namespace", b"namespace", "page", b"page", "paged", b"paged", "selection", b"selection", "until", b"until"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_until", b"_until", "by", b"by", "namespace", b"namespace", "page", b"page", "paged", b"paged", "selection", b"selection", "until", b"until"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__until: _TypeAlias = _typing.Literal["until"]  # noqa: Y015
+    _WhichOneofArgType__until: _TypeAlias = _typing.Literal["_until", b"_until"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__until) -> _WhichOneofReturnType__until | None: ...
 
 Global___DevicesCountRequest: _TypeAlias = DevicesCountRequest  # noqa: Y015
 
@@ -1648,11 +1675,14 @@ class DevicesCountResponse(_message.Message):
 
     @_typing.final
     class Group(_message.Message):
+        """The devices that share their values at the paths in `by`."""
+
         DESCRIPTOR: _descriptor.Descriptor
 
         VALUES_FIELD_NUMBER: _builtins.int
         COUNT_FIELD_NUMBER: _builtins.int
         count: _builtins.int
+        """The number of these devices."""
         @_builtins.property
         def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
             """One JSON value for each path in `by`, or null if the field is missing. 1 and 1.0 are in the same group."""
@@ -1785,6 +1815,7 @@ class FleetChange(_message.Message):
     DELETED_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     device: _builtins.str
+    """The device's name."""
     desired: _builtins.str
     """A merge patch with exactly the desired fields that were changed or deleted. Empty if there are none."""
     reported: _builtins.str
@@ -1841,7 +1872,9 @@ class DevicesSyncRequest(_message.Message):
     yet.
     """
     reported: _builtins.str
-    """A merge patch for `reported`, as JSON text. Leave it empty if there is nothing to report."""
+    """A merge patch for `reported`, as JSON inside a string: in grpcurl, "reported": "{\\"mode\\": \\"eco\\"}". Leave it
+    empty if there is nothing to report.
+    """
     replace: _builtins.bool
     """If true, the patch replaces the whole `reported` section."""
     request_id: _builtins.str
@@ -2132,8 +2165,8 @@ class DevicesSetSchemaRequest(_message.Message):
     namespace: _builtins.str
     """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     schema: _builtins.str
-    """The JSON Schema as text, at most 64 KiB. If empty, the schema is removed. When the call has succeeded, the schema
-    binds all later writes. It needs the placement group and all shards of the namespace.
+    """The JSON Schema, as JSON inside a string of at most 64 KiB. If empty, the schema is removed. When the call has
+    succeeded, the schema binds all later writes. It needs the placement group and all shards of the namespace.
     """
     def __init__(
         self,

@@ -147,7 +147,10 @@ class DevicesServicer:
     """
 
     def Update(self, request, context):
-        """Patches one or more sections of a device's document, and creates the document if it does not exist.
+        """Patches one or more sections of a device's document, and creates the document if it does not exist. Each patch is
+        JSON inside a string:
+
+        {"namespace": "fleet", "device": "lamp-17", "desired": "{\"mode\": \"eco\"}"}
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

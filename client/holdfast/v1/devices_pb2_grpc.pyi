@@ -55,7 +55,11 @@ class DevicesStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> DevicesAsyncStub: ...
     Update: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesUpdateRequest, _devices_pb2.DevicesUpdateResponse]
-    """Patches one or more sections of a device's document, and creates the document if it does not exist."""
+    """Patches one or more sections of a device's document, and creates the document if it does not exist. Each patch is
+    JSON inside a string:
+
+      {"namespace": "fleet", "device": "lamp-17", "desired": "{\\"mode\\": \\"eco\\"}"}
+    """
     Get: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesGetRequest, _devices_pb2.DevicesGetResponse]
     """Reads a device's document. If it does not exist, the call succeeds and `document` is absent."""
     History: _grpc.UnaryUnaryMultiCallable[_devices_pb2.DevicesHistoryRequest, _devices_pb2.DevicesHistoryResponse]
@@ -124,7 +128,11 @@ class DevicesAsyncStub(DevicesStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Update: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesUpdateRequest, _devices_pb2.DevicesUpdateResponse]  # type: ignore[assignment]
-    """Patches one or more sections of a device's document, and creates the document if it does not exist."""
+    """Patches one or more sections of a device's document, and creates the document if it does not exist. Each patch is
+    JSON inside a string:
+
+      {"namespace": "fleet", "device": "lamp-17", "desired": "{\\"mode\\": \\"eco\\"}"}
+    """
     Get: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesGetRequest, _devices_pb2.DevicesGetResponse]  # type: ignore[assignment]
     """Reads a device's document. If it does not exist, the call succeeds and `document` is absent."""
     History: _aio.UnaryUnaryMultiCallable[_devices_pb2.DevicesHistoryRequest, _devices_pb2.DevicesHistoryResponse]  # type: ignore[assignment]
@@ -196,7 +204,11 @@ class DevicesServicer(metaclass=_abc_1.ABCMeta):
         request: _devices_pb2.DevicesUpdateRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_devices_pb2.DevicesUpdateResponse, _abc.Awaitable[_devices_pb2.DevicesUpdateResponse]]:
-        """Patches one or more sections of a device's document, and creates the document if it does not exist."""
+        """Patches one or more sections of a device's document, and creates the document if it does not exist. Each patch is
+        JSON inside a string:
+
+          {"namespace": "fleet", "device": "lamp-17", "desired": "{\\"mode\\": \\"eco\\"}"}
+        """
 
     @_abc_1.abstractmethod
     def Get(

@@ -23,7 +23,7 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class GroupRule(_message.Message):
-    """One group. A rule without values and without an open change records that its group was deleted."""
+    """Internal: one group. A rule without values and without an open change records that its group was deleted."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -68,9 +68,11 @@ class GroupRule(_message.Message):
         id: _builtins.int
         """As in DeviceRecord.Mark."""
         rollout: _builtins.str
+        """The rollout's name."""
         patch: _builtins.str
         """A JSON merge patch."""
         state: Global___GroupRule.Change.State.ValueType
+        """For whom the change counts."""
         priority: _builtins.int
         """The group's new priority, which counts only while the change is standing."""
         def __init__(
@@ -99,12 +101,15 @@ class GroupRule(_message.Message):
     NUMBER_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """The group's name."""
     prefix: _builtins.str
+    """The prefix of its members' names."""
     labels: _builtins.str
     """A JSON object, sorted by name."""
     priority: _builtins.int
-    """The priority and the JSON values below all changes."""
+    """The priority below all changes."""
     values: _builtins.str
+    """The JSON values below all changes."""
     number: _builtins.int
     """Of two groups with one priority, that with the lower number is older, and wins."""
     revision: _builtins.int
@@ -135,7 +140,7 @@ Global___GroupRule: _TypeAlias = GroupRule  # noqa: Y015
 
 @_typing.final
 class GroupRules(_message.Message):
-    """The groups of a namespace."""
+    """Internal: the groups of a namespace."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -167,7 +172,7 @@ Global___GroupRules: _TypeAlias = GroupRules  # noqa: Y015
 
 @_typing.final
 class GroupRulesUpdate(_message.Message):
-    """Brings a copy of a namespace's groups up to date. Revisions come from one counter of the cluster."""
+    """Internal: brings a copy of a namespace's groups up to date. Revisions come from one counter of the cluster."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -184,7 +189,9 @@ class GroupRulesUpdate(_message.Message):
         """The new revision, with only the rules that have changed after `base`."""
 
     @_builtins.property
-    def kept(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def kept(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """With `prunes`: the names of the unchanged rules."""
+
     def __init__(
         self,
         *,
@@ -203,12 +210,15 @@ Global___GroupRulesUpdate: _TypeAlias = GroupRulesUpdate  # noqa: Y015
 
 @_typing.final
 class GroupStoreGetRequest(_message.Message):
+    """Internal: see GroupStore."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     NAMESPACE_FIELD_NUMBER: _builtins.int
     KNOWN_FIELD_NUMBER: _builtins.int
     CONFIRMS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
+    """The namespace of the groups."""
     known: _builtins.int
     """The revision of the caller's copy."""
     confirms: _builtins.bool
@@ -230,6 +240,8 @@ Global___GroupStoreGetRequest: _TypeAlias = GroupStoreGetRequest  # noqa: Y015
 
 @_typing.final
 class GroupStoreGetResponse(_message.Message):
+    """Internal: see GroupStore."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     UPDATE_FIELD_NUMBER: _builtins.int
@@ -252,6 +264,8 @@ Global___GroupStoreGetResponse: _TypeAlias = GroupStoreGetResponse  # noqa: Y015
 
 @_typing.final
 class GroupStoreEditRequest(_message.Message):
+    """Internal: see GroupStore."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     NAMESPACE_FIELD_NUMBER: _builtins.int
@@ -259,6 +273,7 @@ class GroupStoreEditRequest(_message.Message):
     DRY_RUN_FIELD_NUMBER: _builtins.int
     HOME_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
+    """The namespace of the groups."""
     dry_run: _builtins.bool
     """Check, but store nothing."""
     home: _builtins.int
@@ -287,6 +302,8 @@ Global___GroupStoreEditRequest: _TypeAlias = GroupStoreEditRequest  # noqa: Y015
 
 @_typing.final
 class GroupStoreEditResponse(_message.Message):
+    """Internal: see GroupStore."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     IS_CURRENT_FIELD_NUMBER: _builtins.int

@@ -52,14 +52,14 @@ class GroupStoreServicer:
     """
 
     def Get(self, request, context):
-        """Returns what the caller's copy of the groups lacks.
+        """Internal: returns what the caller's copy of the groups lacks.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Edit(self, request, context):
-        """Replaces rules, all or none.
+        """Internal: replaces rules, all or none.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -36,9 +36,9 @@ class GroupStoreStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> GroupStoreAsyncStub: ...
     Get: _grpc.UnaryUnaryMultiCallable[_group_rules_pb2.GroupStoreGetRequest, _group_rules_pb2.GroupStoreGetResponse]
-    """Returns what the caller's copy of the groups lacks."""
+    """Internal: returns what the caller's copy of the groups lacks."""
     Edit: _grpc.UnaryUnaryMultiCallable[_group_rules_pb2.GroupStoreEditRequest, _group_rules_pb2.GroupStoreEditResponse]
-    """Replaces rules, all or none."""
+    """Internal: replaces rules, all or none."""
 
 @_typing.type_check_only
 class GroupStoreAsyncStub(GroupStoreStub):
@@ -46,9 +46,9 @@ class GroupStoreAsyncStub(GroupStoreStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Get: _aio.UnaryUnaryMultiCallable[_group_rules_pb2.GroupStoreGetRequest, _group_rules_pb2.GroupStoreGetResponse]  # type: ignore[assignment]
-    """Returns what the caller's copy of the groups lacks."""
+    """Internal: returns what the caller's copy of the groups lacks."""
     Edit: _aio.UnaryUnaryMultiCallable[_group_rules_pb2.GroupStoreEditRequest, _group_rules_pb2.GroupStoreEditResponse]  # type: ignore[assignment]
-    """Replaces rules, all or none."""
+    """Internal: replaces rules, all or none."""
 
 class GroupStoreServicer(metaclass=_abc_1.ABCMeta):
     """Internal: nodes call it at the leader of the placement group. It needs the role admin."""
@@ -59,7 +59,7 @@ class GroupStoreServicer(metaclass=_abc_1.ABCMeta):
         request: _group_rules_pb2.GroupStoreGetRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_group_rules_pb2.GroupStoreGetResponse, _abc.Awaitable[_group_rules_pb2.GroupStoreGetResponse]]:
-        """Returns what the caller's copy of the groups lacks."""
+        """Internal: returns what the caller's copy of the groups lacks."""
 
     @_abc_1.abstractmethod
     def Edit(
@@ -67,6 +67,6 @@ class GroupStoreServicer(metaclass=_abc_1.ABCMeta):
         request: _group_rules_pb2.GroupStoreEditRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_group_rules_pb2.GroupStoreEditResponse, _abc.Awaitable[_group_rules_pb2.GroupStoreEditResponse]]:
-        """Replaces rules, all or none."""
+        """Internal: replaces rules, all or none."""
 
 def add_GroupStoreServicer_to_server(servicer: GroupStoreServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -22,6 +22,8 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class DeviceGroup(_message.Message):
+    """A group: its members, and the defaults that they get."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     NAME_FIELD_NUMBER: _builtins.int
@@ -38,7 +40,9 @@ class DeviceGroup(_message.Message):
     priority: _builtins.int
     """If two groups give a device the same field, the one with the higher priority wins. Default: 0."""
     values: _builtins.str
-    """The defaults, as a JSON object without null and without empty objects."""
+    """The defaults, as a JSON object inside a string: in grpcurl, "values": "{\\"mode\\": \\"eco\\"}". It has no null and no
+    empty objects.
+    """
     number: _builtins.int
     """In responses: of two groups with one priority, that with the lower number is older, and wins."""
     @_builtins.property
@@ -72,6 +76,8 @@ Global___DeviceGroup: _TypeAlias = DeviceGroup  # noqa: Y015
 
 @_typing.final
 class DeviceGroupCandidate(_message.Message):
+    """A change of a group's values that only some members have."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     ROLLOUT_FIELD_NUMBER: _builtins.int
@@ -109,6 +115,7 @@ class DeviceGroupDifference(_message.Message):
     AFTER_FIELD_NUMBER: _builtins.int
     ROLLOUT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """The group's name."""
     @_builtins.property
     def before(self) -> Global___DeviceGroup:
         """Absent if the group is new."""
@@ -143,6 +150,7 @@ class GroupsListRequest(_message.Message):
 
     NAMESPACE_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
+    """The namespace. Default: "default"."""
     def __init__(
         self,
         *,
@@ -185,7 +193,9 @@ class GroupsGetRequest(_message.Message):
     NAMESPACE_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
+    """The namespace. Default: "default"."""
     name: _builtins.str
+    """The group's name. Required."""
     def __init__(
         self,
         *,
@@ -206,7 +216,9 @@ class GroupsGetResponse(_message.Message):
 
     GROUP_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def group(self) -> Global___DeviceGroup: ...
+    def group(self) -> Global___DeviceGroup:
+        """The group."""
+
     def __init__(
         self,
         *,
@@ -231,6 +243,7 @@ class GroupsApplyRequest(_message.Message):
     DRY_RUN_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
+    """The namespace. Default: "default"."""
     prune: _builtins.bool
     """Also delete the groups that are not given."""
     dry_run: _builtins.bool
@@ -302,6 +315,7 @@ class GroupsDeleteRequest(_message.Message):
     DRY_RUN_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
+    """The namespace. Default: "default"."""
     name: _builtins.str
     """It may also name a group that the namespace does not know, whose values devices have kept, as after an import."""
     dry_run: _builtins.bool
@@ -330,7 +344,9 @@ class GroupsDeleteResponse(_message.Message):
 
     DIFFERENCE_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def difference(self) -> Global___DeviceGroupDifference: ...
+    def difference(self) -> Global___DeviceGroupDifference:
+        """The deleted group, and the rollout that takes its values away."""
+
     def __init__(
         self,
         *,

@@ -42,15 +42,17 @@ class MirrorsFollowRequest(_message.Message):
     namespace: _builtins.str
     """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     peer: _builtins.str
-    """`peer`, `incarnation` and `consumer_id` have the same meanings as in Mirror. All three are required, or only `peer`
-    with `dry_run`.
-    """
+    """As in Mirror. Required."""
     incarnation: _builtins.int
+    """As in Mirror. Required, except with `dry_run`."""
     consumer_id: _builtins.int
+    """As in Mirror. Required, except with `dry_run`."""
     hashed: _builtins.bool
-    """The hashing and unit settings of the source's Namespace. This namespace must have the same ones."""
+    """The source's Namespace.hashed. This namespace must have the same."""
     unit_parts: _builtins.int
+    """The source's Namespace.unit_parts. This namespace must have the same."""
     unit_separator: _builtins.bytes
+    """The source's Namespace.unit_separator. This namespace must have the same."""
     overwrite: _builtins.bool
     """If true, the call succeeds even if the namespace has keys, was promoted, or follows a different consumer. The copy
     then replaces all its keys, and reads are refused until it is complete.
@@ -532,7 +534,9 @@ class MirrorsReadGroupsResponse(_message.Message):
     revision: _builtins.int
     """It changes whenever the groups do. The revisions of two clusters cannot be compared."""
     @_builtins.property
-    def groups(self) -> _group_rules_pb2.GroupRules: ...
+    def groups(self) -> _group_rules_pb2.GroupRules:
+        """The groups, to pass to CopyGroups."""
+
     def __init__(
         self,
         *,

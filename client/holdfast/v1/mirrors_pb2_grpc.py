@@ -27,7 +27,7 @@ if _version_not_supported:
 
 class MirrorsStub:
     """Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
-    and are safe to retry.
+    and are safe to retry. `holdfast mirror` and its worker take these steps for you:
 
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
     `copies`. Then call Follow.
@@ -100,7 +100,7 @@ class MirrorsStub:
 
 class MirrorsServicer:
     """Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
-    and are safe to retry.
+    and are safe to retry. `holdfast mirror` and its worker take these steps for you:
 
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
     `copies`. Then call Follow.
@@ -127,9 +127,9 @@ class MirrorsServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Apply(self, request, context):
-        """Applies a page of changes from the source, however the namespace is sharded here. In ranges where a later page has
-        already been applied, it changes nothing but still succeeds. Confirm a page at the source only after this call has
-        succeeded.
+        """Internal: applies a page of changes from the source, however the namespace is sharded here. In ranges where a later
+        page has already been applied, it changes nothing but still succeeds. Confirm a page at the source only after this
+        call has succeeded.
 
         - CONDITION_FAILED with the field "role": the namespace is not a mirror.
         - CONDITION_FAILED with the field "consumer_id": the mirror follows a different consumer, or this cluster was
@@ -173,35 +173,37 @@ class MirrorsServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Renew(self, request, context):
-        """Tells a source that has `silence_ms` that its mirror is still following. Call it several times per `silence_ms`.
+        """Internal: tells a source that has `silence_ms` that its mirror is still following. Call it several times per
+        `silence_ms`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ReadAccess(self, request, context):
-        """Returns the revocations that apply to the namespace, and its settings for auditing.
+        """Internal: returns the revocations that apply to the namespace, and its settings for auditing.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CopyAccess(self, request, context):
-        """Gives a mirror that follows the revocations and audit settings of its source. They stay in force after a promotion.
+        """Internal: gives a mirror that follows the revocations and audit settings of its source. They stay in force after a
+        promotion.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ReadGroups(self, request, context):
-        """Returns the namespace's groups of devices, with their values and changes.
+        """Internal: returns the namespace's groups of devices, with their values and changes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CopyGroups(self, request, context):
-        """Replaces the groups of a mirror that follows by those of its source. They take effect with a promotion.
+        """Internal: replaces the groups of a mirror that follows by those of its source. They take effect with a promotion.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -270,7 +272,7 @@ def add_MirrorsServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class Mirrors:
     """Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
-    and are safe to retry.
+    and are safe to retry. `holdfast mirror` and its worker take these steps for you:
 
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
     `copies`. Then call Follow.

@@ -31,7 +31,7 @@ GRPC_VERSION: str
 
 class MirrorsStub:
     """Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
-    and are safe to retry.
+    and are safe to retry. `holdfast mirror` and its worker take these steps for you:
 
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
        `copies`. Then call Follow.
@@ -58,9 +58,9 @@ class MirrorsStub:
     With `overwrite`, first save any keys that you still need.
     """
     Apply: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsApplyRequest, _mirrors_pb2.MirrorsApplyResponse]
-    """Applies a page of changes from the source, however the namespace is sharded here. In ranges where a later page has
-    already been applied, it changes nothing but still succeeds. Confirm a page at the source only after this call has
-    succeeded.
+    """Internal: applies a page of changes from the source, however the namespace is sharded here. In ranges where a later
+    page has already been applied, it changes nothing but still succeeds. Confirm a page at the source only after this
+    call has succeeded.
 
     - CONDITION_FAILED with the field "role": the namespace is not a mirror.
     - CONDITION_FAILED with the field "consumer_id": the mirror follows a different consumer, or this cluster was
@@ -88,20 +88,24 @@ class MirrorsStub:
     Before you change or remove the successor, you must check that the current one does not accept writes.
     """
     Renew: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsRenewRequest, _mirrors_pb2.MirrorsRenewResponse]
-    """Tells a source that has `silence_ms` that its mirror is still following. Call it several times per `silence_ms`."""
+    """Internal: tells a source that has `silence_ms` that its mirror is still following. Call it several times per
+    `silence_ms`.
+    """
     ReadAccess: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsReadAccessRequest, _mirrors_pb2.MirrorsReadAccessResponse]
-    """Returns the revocations that apply to the namespace, and its settings for auditing."""
+    """Internal: returns the revocations that apply to the namespace, and its settings for auditing."""
     CopyAccess: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsCopyAccessRequest, _mirrors_pb2.MirrorsCopyAccessResponse]
-    """Gives a mirror that follows the revocations and audit settings of its source. They stay in force after a promotion."""
+    """Internal: gives a mirror that follows the revocations and audit settings of its source. They stay in force after a
+    promotion.
+    """
     ReadGroups: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsReadGroupsRequest, _mirrors_pb2.MirrorsReadGroupsResponse]
-    """Returns the namespace's groups of devices, with their values and changes."""
+    """Internal: returns the namespace's groups of devices, with their values and changes."""
     CopyGroups: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsCopyGroupsRequest, _mirrors_pb2.MirrorsCopyGroupsResponse]
-    """Replaces the groups of a mirror that follows by those of its source. They take effect with a promotion."""
+    """Internal: replaces the groups of a mirror that follows by those of its source. They take effect with a promotion."""
 
 @_typing.type_check_only
 class MirrorsAsyncStub(MirrorsStub):
     """Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
-    and are safe to retry.
+    and are safe to retry. `holdfast mirror` and its worker take these steps for you:
 
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
        `copies`. Then call Follow.
@@ -125,9 +129,9 @@ class MirrorsAsyncStub(MirrorsStub):
     With `overwrite`, first save any keys that you still need.
     """
     Apply: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsApplyRequest, _mirrors_pb2.MirrorsApplyResponse]  # type: ignore[assignment]
-    """Applies a page of changes from the source, however the namespace is sharded here. In ranges where a later page has
-    already been applied, it changes nothing but still succeeds. Confirm a page at the source only after this call has
-    succeeded.
+    """Internal: applies a page of changes from the source, however the namespace is sharded here. In ranges where a later
+    page has already been applied, it changes nothing but still succeeds. Confirm a page at the source only after this
+    call has succeeded.
 
     - CONDITION_FAILED with the field "role": the namespace is not a mirror.
     - CONDITION_FAILED with the field "consumer_id": the mirror follows a different consumer, or this cluster was
@@ -155,19 +159,23 @@ class MirrorsAsyncStub(MirrorsStub):
     Before you change or remove the successor, you must check that the current one does not accept writes.
     """
     Renew: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsRenewRequest, _mirrors_pb2.MirrorsRenewResponse]  # type: ignore[assignment]
-    """Tells a source that has `silence_ms` that its mirror is still following. Call it several times per `silence_ms`."""
+    """Internal: tells a source that has `silence_ms` that its mirror is still following. Call it several times per
+    `silence_ms`.
+    """
     ReadAccess: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsReadAccessRequest, _mirrors_pb2.MirrorsReadAccessResponse]  # type: ignore[assignment]
-    """Returns the revocations that apply to the namespace, and its settings for auditing."""
+    """Internal: returns the revocations that apply to the namespace, and its settings for auditing."""
     CopyAccess: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsCopyAccessRequest, _mirrors_pb2.MirrorsCopyAccessResponse]  # type: ignore[assignment]
-    """Gives a mirror that follows the revocations and audit settings of its source. They stay in force after a promotion."""
+    """Internal: gives a mirror that follows the revocations and audit settings of its source. They stay in force after a
+    promotion.
+    """
     ReadGroups: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsReadGroupsRequest, _mirrors_pb2.MirrorsReadGroupsResponse]  # type: ignore[assignment]
-    """Returns the namespace's groups of devices, with their values and changes."""
+    """Internal: returns the namespace's groups of devices, with their values and changes."""
     CopyGroups: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsCopyGroupsRequest, _mirrors_pb2.MirrorsCopyGroupsResponse]  # type: ignore[assignment]
-    """Replaces the groups of a mirror that follows by those of its source. They take effect with a promotion."""
+    """Internal: replaces the groups of a mirror that follows by those of its source. They take effect with a promotion."""
 
 class MirrorsServicer(metaclass=_abc_1.ABCMeta):
     """Sets up, feeds and promotes mirrors. You can call any node. All methods need the `admin` permission on the namespace
-    and are safe to retry.
+    and are safe to retry. `holdfast mirror` and its worker take these steps for you:
 
     1. Create the namespace with the same hashing and units as the source. At the source, create a consumer with
        `copies`. Then call Follow.
@@ -201,9 +209,9 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
         request: _mirrors_pb2.MirrorsApplyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_mirrors_pb2.MirrorsApplyResponse, _abc.Awaitable[_mirrors_pb2.MirrorsApplyResponse]]:
-        """Applies a page of changes from the source, however the namespace is sharded here. In ranges where a later page has
-        already been applied, it changes nothing but still succeeds. Confirm a page at the source only after this call has
-        succeeded.
+        """Internal: applies a page of changes from the source, however the namespace is sharded here. In ranges where a later
+        page has already been applied, it changes nothing but still succeeds. Confirm a page at the source only after this
+        call has succeeded.
 
         - CONDITION_FAILED with the field "role": the namespace is not a mirror.
         - CONDITION_FAILED with the field "consumer_id": the mirror follows a different consumer, or this cluster was
@@ -255,7 +263,9 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
         request: _mirrors_pb2.MirrorsRenewRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_mirrors_pb2.MirrorsRenewResponse, _abc.Awaitable[_mirrors_pb2.MirrorsRenewResponse]]:
-        """Tells a source that has `silence_ms` that its mirror is still following. Call it several times per `silence_ms`."""
+        """Internal: tells a source that has `silence_ms` that its mirror is still following. Call it several times per
+        `silence_ms`.
+        """
 
     @_abc_1.abstractmethod
     def ReadAccess(
@@ -263,7 +273,7 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
         request: _mirrors_pb2.MirrorsReadAccessRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_mirrors_pb2.MirrorsReadAccessResponse, _abc.Awaitable[_mirrors_pb2.MirrorsReadAccessResponse]]:
-        """Returns the revocations that apply to the namespace, and its settings for auditing."""
+        """Internal: returns the revocations that apply to the namespace, and its settings for auditing."""
 
     @_abc_1.abstractmethod
     def CopyAccess(
@@ -271,7 +281,9 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
         request: _mirrors_pb2.MirrorsCopyAccessRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_mirrors_pb2.MirrorsCopyAccessResponse, _abc.Awaitable[_mirrors_pb2.MirrorsCopyAccessResponse]]:
-        """Gives a mirror that follows the revocations and audit settings of its source. They stay in force after a promotion."""
+        """Internal: gives a mirror that follows the revocations and audit settings of its source. They stay in force after a
+        promotion.
+        """
 
     @_abc_1.abstractmethod
     def ReadGroups(
@@ -279,7 +291,7 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
         request: _mirrors_pb2.MirrorsReadGroupsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_mirrors_pb2.MirrorsReadGroupsResponse, _abc.Awaitable[_mirrors_pb2.MirrorsReadGroupsResponse]]:
-        """Returns the namespace's groups of devices, with their values and changes."""
+        """Internal: returns the namespace's groups of devices, with their values and changes."""
 
     @_abc_1.abstractmethod
     def CopyGroups(
@@ -287,6 +299,6 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
         request: _mirrors_pb2.MirrorsCopyGroupsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_mirrors_pb2.MirrorsCopyGroupsResponse, _abc.Awaitable[_mirrors_pb2.MirrorsCopyGroupsResponse]]:
-        """Replaces the groups of a mirror that follows by those of its source. They take effect with a promotion."""
+        """Internal: replaces the groups of a mirror that follows by those of its source. They take effect with a promotion."""
 
 def add_MirrorsServicer_to_server(servicer: MirrorsServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

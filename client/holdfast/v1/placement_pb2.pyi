@@ -49,8 +49,11 @@ class GetMapResponse(_message.Message):
     MAP_FIELD_NUMBER: _builtins.int
     PLACEMENT_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
+    """The name of the cluster."""
     @_builtins.property
-    def map(self) -> _cache_pb2.ShardMap: ...
+    def map(self) -> _cache_pb2.ShardMap:
+        """The shards, with their replicas and leaders."""
+
     @_builtins.property
     def placement(self) -> _types_pb2.Shard:
         """The placement group, as far as the answering node knows. Its namespace is empty, and its leader is 0 if this node
@@ -94,7 +97,9 @@ class ListNodesResponse(_message.Message):
     NODES_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Node]: ...
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Node]:
+        """All nodes of the cluster."""
+
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Human-readable warnings from the answering node, such as an unfinished restore, stale permissions or a failing
@@ -131,12 +136,14 @@ class Node(_message.Message):
         STATE_UP: Node._State.ValueType  # 1
         """The node answered within the election timeout."""
         STATE_DOWN: Node._State.ValueType  # 2
+        """It did not. It may be stopped, or cut off from the answering node."""
 
     class State(_State, metaclass=_StateEnumTypeWrapper): ...
     STATE_UNSPECIFIED: Node.State.ValueType  # 0
     STATE_UP: Node.State.ValueType  # 1
     """The node answered within the election timeout."""
     STATE_DOWN: Node.State.ValueType  # 2
+    """It did not. It may be stopped, or cut off from the answering node."""
 
     @_typing.final
     class LabelsEntry(_message.Message):
@@ -190,6 +197,7 @@ class Node(_message.Message):
     RUNS_FIELD_NUMBER: _builtins.int
     REPLACED_FIELD_NUMBER: _builtins.int
     id: _builtins.int
+    """The node's id."""
     address: _builtins.str
     """gRPC address, HOST:PORT."""
     http: _builtins.str
@@ -197,6 +205,7 @@ class Node(_message.Message):
     zone: _builtins.str
     """The node's failure domain. Empty if it is not set."""
     state: Global___Node.State.ValueType
+    """Whether the answering node can reach it."""
     pid: _builtins.int
     """The process id that the node reported. 0 if it is not known."""
     version: _builtins.str
@@ -259,7 +268,9 @@ class Node(_message.Message):
     replaced: _builtins.bool
     """True if a node with a new data directory has joined at its address, so this node can never return."""
     @_builtins.property
-    def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The labels that an operator has given the node."""
+
     @_builtins.property
     def runs(self) -> Global___NodeRuns:
         """Only in Cluster.GetStatus: its uptime and restarts. Absent if the node did not report them."""
@@ -399,6 +410,7 @@ class ListReplicasRequest(_message.Message):
     BACKGROUND_FIELD_NUMBER: _builtins.int
     FOR_STATUS_FIELD_NUMBER: _builtins.int
     digests: Global___ListReplicasRequest.Digests.ValueType
+    """Whether to compute ReplicaStatus.digest. Default: no."""
     background: _builtins.bool
     """With DIGESTS_INCLUDED: if true, the node spends at most a tenth of its time on digests instead of half, so the call
     takes five times as long.
@@ -489,7 +501,9 @@ class ListReplicasResponse(_message.Message):
 
         NAMESPACES_FIELD_NUMBER: _builtins.int
         @_builtins.property
-        def namespaces(self) -> _containers.MessageMap[_builtins.str, Global___NodeFigures]: ...
+        def namespaces(self) -> _containers.MessageMap[_builtins.str, Global___NodeFigures]:
+            """By the name of the namespace."""
+
         def __init__(
             self,
             *,
@@ -534,6 +548,7 @@ class ListReplicasResponse(_message.Message):
     FENCED_SOURCES_FIELD_NUMBER: _builtins.int
     RUNS_FIELD_NUMBER: _builtins.int
     node: _builtins.int
+    """The answering node."""
     disk_free_bytes: _builtins.int
     """As in Node."""
     backup_ms: _builtins.int
@@ -561,7 +576,9 @@ class ListReplicasResponse(_message.Message):
         """
 
     @_builtins.property
-    def figures(self) -> Global___ListReplicasResponse.Figures: ...
+    def figures(self) -> Global___ListReplicasResponse.Figures:
+        """With `for_status`: the node's statistics."""
+
     @_builtins.property
     def hot_keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___HotKey]:
         """As in ListHotKeys, but at most 20 per namespace."""
@@ -627,16 +644,22 @@ class ReplicaStatus(_message.Message):
         DESCRIPTOR: _descriptor.EnumDescriptor
         ROLE_UNSPECIFIED: ReplicaStatus._Role.ValueType  # 0
         ROLE_FOLLOWER: ReplicaStatus._Role.ValueType  # 1
+        """It copies the log of a leader."""
         ROLE_CANDIDATE: ReplicaStatus._Role.ValueType  # 2
+        """It is asking for votes."""
         ROLE_LEADER: ReplicaStatus._Role.ValueType  # 3
+        """It was elected. See also `has_quorum`."""
         ROLE_STOPPED: ReplicaStatus._Role.ValueType  # 4
         """It has stopped permanently; see `stopped_because`."""
 
     class Role(_Role, metaclass=_RoleEnumTypeWrapper): ...
     ROLE_UNSPECIFIED: ReplicaStatus.Role.ValueType  # 0
     ROLE_FOLLOWER: ReplicaStatus.Role.ValueType  # 1
+    """It copies the log of a leader."""
     ROLE_CANDIDATE: ReplicaStatus.Role.ValueType  # 2
+    """It is asking for votes."""
     ROLE_LEADER: ReplicaStatus.Role.ValueType  # 3
+    """It was elected. See also `has_quorum`."""
     ROLE_STOPPED: ReplicaStatus.Role.ValueType  # 4
     """It has stopped permanently; see `stopped_because`."""
 
@@ -659,12 +682,19 @@ class ReplicaStatus(_message.Message):
     KEPT_KEYS_FIELD_NUMBER: _builtins.int
     KEPT_BYTES_FIELD_NUMBER: _builtins.int
     role: Global___ReplicaStatus.Role.ValueType
+    """The replica's role in its Raft group."""
     term: _builtins.int
+    """Its Raft term, which rises with each election."""
     commit_index: _builtins.int
+    """The last log entry that it knows to be committed."""
     applied_index: _builtins.int
+    """The last log entry that it has applied to its keys."""
     last_index: _builtins.int
+    """The last entry of its log."""
     durable_index: _builtins.int
+    """The last log entry that is safely on its disk."""
     snapshot_index: _builtins.int
+    """The last log entry that its snapshot includes."""
     has_quorum: _builtins.bool
     """Whether a quorum has confirmed the leader within the election timeout. A follower reports what the leader last told
     it.
@@ -674,10 +704,13 @@ class ReplicaStatus(_message.Message):
     not indicate a problem.
     """
     revision: _builtins.int
+    """The shard's revision at `applied_index`."""
     keys: _builtins.int
+    """The number of its keys."""
     bytes: _builtins.int
     """The size in bytes. Each key counts as len(key) + len(value) + 64."""
     stopped_because: _builtins.str
+    """With ROLE_STOPPED, a human-readable reason."""
     evicted: _builtins.int
     """Keys evicted to stay within the budget, since this node started."""
     is_catching_up: _builtins.bool
@@ -685,10 +718,13 @@ class ReplicaStatus(_message.Message):
     its shard.
     """
     kept_keys: _builtins.int
-    """The parts of `keys` and `bytes` that cannot be evicted."""
+    """The part of `keys` that cannot be evicted."""
     kept_bytes: _builtins.int
+    """The part of `bytes` that cannot be evicted."""
     @_builtins.property
-    def shard(self) -> _types_pb2.Shard: ...
+    def shard(self) -> _types_pb2.Shard:
+        """The shard, as this replica knows it."""
+
     def __init__(
         self,
         *,
@@ -758,6 +794,8 @@ Global___ListHotKeysResponse: _TypeAlias = ListHotKeysResponse  # noqa: Y015
 
 @_typing.final
 class HotKey(_message.Message):
+    """A key that is requested very often."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     NAMESPACE_FIELD_NUMBER: _builtins.int
@@ -766,12 +804,15 @@ class HotKey(_message.Message):
     READS_PER_S_FIELD_NUMBER: _builtins.int
     WRITES_PER_S_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
+    """The key's namespace."""
     group: _builtins.int
+    """The id of the key's shard."""
     key: _builtins.bytes
     """The key. Empty if the caller lacks permission to read it."""
     reads_per_s: _builtins.int
     """Estimated from samples."""
     writes_per_s: _builtins.int
+    """Estimated from samples."""
     def __init__(
         self,
         *,
@@ -795,6 +836,7 @@ class GetNamespaceFiguresRequest(_message.Message):
 
     NAME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """The name of the namespace."""
     def __init__(
         self,
         *,
@@ -850,9 +892,11 @@ class NodeFigures(_message.Message):
     WATCHES_FIELD_NUMBER: _builtins.int
     INDEX_FIELD_NUMBER: _builtins.int
     node: _builtins.int
+    """The node's id."""
     problem: _builtins.str
     """A human-readable reason why the node returned no statistics. Empty if it returned them."""
     earlier_ms_ago: _builtins.int
+    """The age of `earlier`, in ms."""
     watches: _builtins.int
     """The number of watches that are open now."""
     @_builtins.property
@@ -899,10 +943,13 @@ class IndexFigures(_message.Message):
     BUILDING_FIELD_NUMBER: _builtins.int
     DROPPED_FIELD_NUMBER: _builtins.int
     memory_bytes: _builtins.int
+    """The memory that the index takes, in bytes."""
     ready: _builtins.int
-    """The number of replicas whose index is complete, is being built, or was dropped for lack of memory."""
+    """The number of replicas whose index is complete."""
     building: _builtins.int
+    """The number of replicas whose index is being built."""
     dropped: _builtins.int
+    """The number of replicas whose index was dropped for lack of memory."""
     def __init__(
         self,
         *,
@@ -921,6 +968,8 @@ Global___IndexFigures: _TypeAlias = IndexFigures  # noqa: Y015
 
 @_typing.final
 class NamespaceCounts(_message.Message):
+    """The counters of a namespace on one node."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     @_typing.final
@@ -937,6 +986,7 @@ class NamespaceCounts(_message.Message):
         limit: _builtins.str
         """The field of NamespaceLimits that was reached. Empty if no limit was the cause."""
         count: _builtins.int
+        """The number of operations."""
         def __init__(
             self,
             *,
@@ -985,19 +1035,25 @@ class NamespaceCounts(_message.Message):
     write_bytes: _builtins.int
     """The size of write requests, in bytes."""
     hits: _builtins.int
-    """Gets that found their key, and those that did not."""
+    """Gets that found their key."""
     misses: _builtins.int
+    """Gets that did not find their key."""
     evictions: _builtins.int
-    """The numbers of evicted and of expired keys."""
+    """The number of evicted keys."""
     expiries: _builtins.int
+    """The number of expired keys."""
     @_builtins.property
     def reads(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """The number of completed reads and writes in each latency bucket."""
+        """The number of completed reads in each latency bucket."""
 
     @_builtins.property
-    def writes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def writes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The number of completed writes in each latency bucket."""
+
     @_builtins.property
-    def refusals(self) -> _containers.RepeatedCompositeFieldContainer[Global___NamespaceCounts.Refusals]: ...
+    def refusals(self) -> _containers.RepeatedCompositeFieldContainer[Global___NamespaceCounts.Refusals]:
+        """The failed operations, by cause."""
+
     @_builtins.property
     def evictions_by_cause(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """The evictions, by what was full: budget, limits.bytes, limits.keys, node_memory or node_disk."""
@@ -1031,6 +1087,7 @@ class GetReadSampleRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """The name of the namespace."""
     node: _builtins.int
     """The node whose sample to return. Default: the answering node."""
     def __init__(
@@ -1110,13 +1167,15 @@ class SampleChunk(_message.Message):
     SHARDS_FIELD_NUMBER: _builtins.int
     EVENTS_FIELD_NUMBER: _builtins.int
     began_ms: _builtins.int
-    """The time span of the chunk, in ms since 1970 by the shards' clocks."""
+    """When the chunk began, in ms since 1970 by the shards' clocks."""
     ended_ms: _builtins.int
+    """When it ended."""
     is_paused: _builtins.bool
     """True if the node sampled no keys during this time, to limit its work."""
     hits: _builtins.int
-    """The hits and misses of all keys, whether sampled or not."""
+    """The hits of all keys, whether sampled or not."""
     misses: _builtins.int
+    """The misses of all keys, whether sampled or not."""
     events: _builtins.bytes
     """20 bytes each, little-endian: ms after began_ms (int32); revisions after that of its shard (uint32); the low
     bits of the group (uint16); the time to live in seconds (float16, 0: none); the fingerprint (uint32);
@@ -1159,10 +1218,13 @@ class SampledShard(_message.Message):
     threshold: _builtins.int
     """1..65521."""
     keys: _builtins.int
+    """The number of its keys."""
     bytes: _builtins.int
+    """The size of its keys, as the budget counts it."""
     capacity_bytes: _builtins.int
     """The size at which the shard starts to evict, because of its budget or its share of a namespace limit."""
     revision: _builtins.int
+    """Its revision."""
     def __init__(
         self,
         *,
@@ -1188,6 +1250,7 @@ class TransferLeaderRequest(_message.Message):
     TO_NODE_FIELD_NUMBER: _builtins.int
     TIMEOUT_MS_FIELD_NUMBER: _builtins.int
     group: _builtins.int
+    """The id of the shard, or of the placement group."""
     to_node: _builtins.int
     """The node that should become the leader. Default: the follower that is most up to date."""
     timeout_ms: _builtins.int
@@ -1254,8 +1317,11 @@ class WatchMapResponse(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     MAP_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
+    """The name of the cluster."""
     @_builtins.property
-    def map(self) -> _cache_pb2.ShardMap: ...
+    def map(self) -> _cache_pb2.ShardMap:
+        """The shards, with their replicas."""
+
     def __init__(
         self,
         *,
@@ -1282,6 +1348,7 @@ class SplitShardRequest(_message.Message):
     KEY_TEXT_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     group: _builtins.int
+    """The shard's id."""
     key: _builtins.bytes
     """Splits at this key, which becomes the start of the second shard. It must be inside the shard and must not divide
     a unit. Not allowed in hashed namespaces.
@@ -1295,6 +1362,7 @@ class SplitShardRequest(_message.Message):
     key_text: _builtins.str
     """The key as UTF-8 text. Use it instead of `key`."""
     dry_run: _builtins.bool
+    """If true, the call returns what it would do, and changes nothing."""
     def __init__(
         self,
         *,
@@ -1324,9 +1392,11 @@ class MergeShardsRequest(_message.Message):
     OTHER_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     group: _builtins.int
-    """The two shards, which must be adjacent. Their order does not matter."""
+    """The id of one shard."""
     other: _builtins.int
+    """The id of its neighbour, on either side."""
     dry_run: _builtins.bool
+    """If true, the call returns what it would do, and changes nothing."""
     def __init__(
         self,
         *,
@@ -1352,11 +1422,13 @@ class MoveShardRequest(_message.Message):
     TO_NODE_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     group: _builtins.int
+    """The id of the shard, or of the placement group."""
     from_node: _builtins.int
     """The node to move a replica from."""
     to_node: _builtins.int
     """The node to move that replica to."""
     dry_run: _builtins.bool
+    """If true, the call returns what it would do, and changes nothing."""
     @_builtins.property
     def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The nodes to move the shard to, of which the first becomes the leader. To move a single replica, leave this empty
@@ -1411,7 +1483,9 @@ class ListPlansResponse(_message.Message):
 
     PLANS_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def plans(self) -> _containers.RepeatedCompositeFieldContainer[Global___Plan]: ...
+    def plans(self) -> _containers.RepeatedCompositeFieldContainer[Global___Plan]:
+        """The plans."""
+
     def __init__(
         self,
         *,
@@ -1431,6 +1505,7 @@ class GetPlanRequest(_message.Message):
 
     ID_FIELD_NUMBER: _builtins.int
     id: _builtins.int
+    """The plan's id."""
     def __init__(
         self,
         *,
@@ -1450,6 +1525,7 @@ class CancelPlanRequest(_message.Message):
 
     ID_FIELD_NUMBER: _builtins.int
     id: _builtins.int
+    """The plan's id."""
     def __init__(
         self,
         *,
@@ -1593,14 +1669,20 @@ class Plan(_message.Message):
         DESCRIPTOR: _descriptor.EnumDescriptor
         KIND_UNSPECIFIED: Plan._Kind.ValueType  # 0
         KIND_SPLIT: Plan._Kind.ValueType  # 1
+        """One shard becomes two."""
         KIND_MERGE: Plan._Kind.ValueType  # 2
+        """Two shards become one."""
         KIND_MOVE: Plan._Kind.ValueType  # 3
+        """A shard gets other nodes, and a new id."""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     KIND_UNSPECIFIED: Plan.Kind.ValueType  # 0
     KIND_SPLIT: Plan.Kind.ValueType  # 1
+    """One shard becomes two."""
     KIND_MERGE: Plan.Kind.ValueType  # 2
+    """Two shards become one."""
     KIND_MOVE: Plan.Kind.ValueType  # 3
+    """A shard gets other nodes, and a new id."""
 
     class _Phase:
         ValueType = _typing.NewType("ValueType", _builtins.int)
@@ -1616,9 +1698,11 @@ class Plan(_message.Message):
         PHASE_RETIRE: Plan._Phase.ValueType  # 3
         """The new shards serve and are in the map. The old ones are removed when each new one has its own snapshot."""
         PHASE_DONE: Plan._Phase.ValueType  # 4
+        """The plan has succeeded."""
         PHASE_CANCELLING: Plan._Phase.ValueType  # 5
         """The plan is being cancelled."""
         PHASE_CANCELLED: Plan._Phase.ValueType  # 6
+        """The plan has ended without changing the shard map. `progress` says why."""
 
     class Phase(_Phase, metaclass=_PhaseEnumTypeWrapper): ...
     PHASE_UNSPECIFIED: Plan.Phase.ValueType  # 0
@@ -1629,9 +1713,11 @@ class Plan(_message.Message):
     PHASE_RETIRE: Plan.Phase.ValueType  # 3
     """The new shards serve and are in the map. The old ones are removed when each new one has its own snapshot."""
     PHASE_DONE: Plan.Phase.ValueType  # 4
+    """The plan has succeeded."""
     PHASE_CANCELLING: Plan.Phase.ValueType  # 5
     """The plan is being cancelled."""
     PHASE_CANCELLED: Plan.Phase.ValueType  # 6
+    """The plan has ended without changing the shard map. `progress` says why."""
 
     ID_FIELD_NUMBER: _builtins.int
     KIND_FIELD_NUMBER: _builtins.int
@@ -1643,13 +1729,17 @@ class Plan(_message.Message):
     CREATED_MS_FIELD_NUMBER: _builtins.int
     ENDED_MS_FIELD_NUMBER: _builtins.int
     id: _builtins.int
+    """The plan's id. 0 after a dry run."""
     kind: Global___Plan.Kind.ValueType
+    """What the plan does."""
     phase: Global___Plan.Phase.ValueType
+    """How far it has come."""
     reason: _builtins.str
     """Why the plan exists: who requested it, or which policy proposed it and with what measurements."""
     progress: _builtins.str
     """A human-readable description of what the plan is waiting for, or why it was cancelled."""
     created_ms: _builtins.int
+    """When the plan began, in ms since 1970."""
     ended_ms: _builtins.int
     """When the plan ended, in ms since 1970. 0 while it is in progress."""
     @_builtins.property
@@ -1714,13 +1804,15 @@ class InitClusterResponse(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
-    """The cluster name and the sorted seeds from the node's configuration."""
+    """The cluster's name in the node's configuration."""
     address: _builtins.str
     """The address that this node advertises."""
     incarnation: _builtins.int
     """A random id that is chosen when the node's process starts."""
     @_builtins.property
-    def seeds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def seeds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The seeds in the node's configuration, sorted."""
+
     def __init__(
         self,
         *,
@@ -1739,6 +1831,8 @@ Global___InitClusterResponse: _TypeAlias = InitClusterResponse  # noqa: Y015
 
 @_typing.final
 class JoinClusterRequest(_message.Message):
+    """Internal: see Placement.JoinCluster."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     @_typing.final
@@ -1774,13 +1868,17 @@ class JoinClusterRequest(_message.Message):
     KEEPS_MAJORITIES_FIELD_NUMBER: _builtins.int
     CONFIRMS_ADDRESS_FIELD_NUMBER: _builtins.int
     address: _builtins.str
-    """Addresses at which the node will serve gRPC and HTTP, HOST:PORT."""
+    """The address at which the node will serve gRPC, HOST:PORT."""
     http: _builtins.str
+    """The address at which it will serve HTTP."""
     zone: _builtins.str
+    """As in Node."""
     weight: _builtins.int
     """The node's weight, as in Node. Default: 100."""
     incarnation: _builtins.int
+    """As in Node."""
     version: _builtins.str
+    """As in Node."""
     program_level: _builtins.int
     """The highest feature level that the node's version supports. It must not be below the cluster's."""
     peer_port: _builtins.int
@@ -1795,7 +1893,9 @@ class JoinClusterRequest(_message.Message):
     answers. Until then, the join is refused with CONDITION_FAILED and the name of this field: open the port and retry.
     """
     @_builtins.property
-    def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """As in Node."""
+
     @_builtins.property
     def ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """If not empty, the join is refused unless the node gets one of these ids. A node that sees the caller's certificate
@@ -1828,6 +1928,8 @@ Global___JoinClusterRequest: _TypeAlias = JoinClusterRequest  # noqa: Y015
 
 @_typing.final
 class JoinClusterResponse(_message.Message):
+    """Internal: see Placement.JoinCluster."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
@@ -1839,19 +1941,23 @@ class JoinClusterResponse(_message.Message):
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
+    """The name of the cluster."""
     node: _builtins.int
     """The node's id from now on."""
     placement_group: _builtins.int
     """The id of the placement group."""
     feature_level: _builtins.int
-    """The active feature level, and the incarnation of the cluster."""
+    """The active feature level."""
     incarnation: _builtins.int
+    """The cluster's incarnation (see Welcome)."""
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Node]:
         """All nodes of the cluster, including this one."""
 
     @_builtins.property
-    def map(self) -> _cache_pb2.ShardMap: ...
+    def map(self) -> _cache_pb2.ShardMap:
+        """The shard map."""
+
     @_builtins.property
     def placement(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Replica]:
         """Nodes with a replica of the placement group."""
@@ -1906,12 +2012,17 @@ class AddNodeRequest(_message.Message):
     WEIGHT_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     address: _builtins.str
+    """The gRPC address from which the node will join, HOST:PORT. Required."""
     zone: _builtins.str
+    """The node's failure domain. Default: none."""
     weight: _builtins.int
     """The node's weight, as in Node. Default: 100."""
     dry_run: _builtins.bool
+    """If true, the call returns what it would do, and changes nothing."""
     @_builtins.property
-    def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The node's labels."""
+
     def __init__(
         self,
         *,
@@ -1963,20 +2074,29 @@ class SetNodeRequest(_message.Message):
     DRY_RUN_FIELD_NUMBER: _builtins.int
     FORCE_FIELD_NUMBER: _builtins.int
     node: _builtins.int
+    """The node's id. Required."""
     cordon_ms: _builtins.int
     """Cordons the node for this many ms from now. 0 ends the cordon."""
     draining: _builtins.bool
+    """True moves all replicas off the node, and false ends that. If absent, the setting is left unchanged."""
     weight: _builtins.int
+    """As in Node. If absent, the setting is left unchanged."""
     zone: _builtins.str
+    """As in Node. If absent, the setting is left unchanged."""
     dry_run: _builtins.bool
+    """If true, the call returns what it would do, and changes nothing."""
     force: _builtins.bool
     """Cordons the node even if stopping it would cost a shard its majority. If absent, it is false from feature level 9
     on, and true before.
     """
     @_builtins.property
-    def set_labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def set_labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The labels to add or change."""
+
     @_builtins.property
-    def drop_labels(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def drop_labels(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of the labels to remove."""
+
     def __init__(
         self,
         *,
@@ -2033,6 +2153,7 @@ class CordonHostRequest(_message.Message):
     force: _builtins.bool
     """Cordons the host even if stopping it would cost a shard its majority."""
     dry_run: _builtins.bool
+    """If true, the call returns what it would do, and changes nothing."""
     exclusive: _builtins.bool
     """Also refuses while one of the host's own nodes is cordoned or draining, so that automation does not take over
     someone else's maintenance. After an unknown outcome, that cordon may be your own.
@@ -2061,7 +2182,9 @@ class CordonHostResponse(_message.Message):
     NODES_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Node]: ...
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Node]:
+        """The cordoned nodes."""
+
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names the shards that will be unavailable while the host is down: those that always depend on it, such as shards
@@ -2089,7 +2212,9 @@ class RemoveNodeRequest(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     node: _builtins.int
+    """The node's id. Required."""
     dry_run: _builtins.bool
+    """If true, the call returns what it would do, and changes nothing."""
     def __init__(
         self,
         *,
@@ -2113,7 +2238,9 @@ class AddNodeResponse(_message.Message):
     explanation: _builtins.str
     """A human-readable description of what changed or, with `dry_run`, would change."""
     @_builtins.property
-    def node(self) -> Global___Node: ...
+    def node(self) -> Global___Node:
+        """The registered node."""
+
     def __init__(
         self,
         *,
@@ -2137,7 +2264,9 @@ class SetNodeResponse(_message.Message):
     explanation: _builtins.str
     """A human-readable description of what changed or, with `dry_run`, would change."""
     @_builtins.property
-    def node(self) -> Global___Node: ...
+    def node(self) -> Global___Node:
+        """The node after the call."""
+
     def __init__(
         self,
         *,
@@ -2161,7 +2290,9 @@ class RemoveNodeResponse(_message.Message):
     explanation: _builtins.str
     """A human-readable description of what changed or, with `dry_run`, would change."""
     @_builtins.property
-    def node(self) -> Global___Node: ...
+    def node(self) -> Global___Node:
+        """The removed node."""
+
     def __init__(
         self,
         *,
@@ -2232,6 +2363,7 @@ class Namespace(_message.Message):
     DEVICE_RULES_FIELD_NUMBER: _builtins.int
     INDEXED_PATHS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """The name of the namespace."""
     budget_bytes: _builtins.int
     """The memory budget of each shard, in bytes. Each key counts as len(key) + len(value) + 64. If 0, the default is
     used.
@@ -2254,9 +2386,11 @@ class Namespace(_message.Message):
     every shard. This cannot be changed after the namespace is created.
     """
     shards: _builtins.int
-    """Output only: the number of shards, and the number and size of their keys."""
+    """Output only: the number of shards."""
     keys: _builtins.int
+    """Output only: the number of keys. See `uncounted_shards`."""
     bytes: _builtins.int
+    """Output only: the size of the keys, as the budget counts it. See `uncounted_shards`."""
     uncounted_shards: _builtins.int
     """The number of shards that are missing from `keys`, `bytes` and the consumers' statistics, because they have no
     leader that reports to the placement group, or because the caller lacks permission to count them.
@@ -2406,12 +2540,15 @@ class CreateNamespaceRequest(_message.Message):
     other namespace needs `cuts`.
     """
     dry_run: _builtins.bool
+    """If true, the call returns what it would do, and changes nothing."""
     shard_per_node: _builtins.bool
     """For a hashed namespace, instead of `shards`: creates one shard for each node that can currently take replicas, and
     makes each node the leader of one.
     """
     @_builtins.property
-    def namespace(self) -> Global___Namespace: ...
+    def namespace(self) -> Global___Namespace:
+        """The name and settings of the new namespace. Required."""
+
     @_builtins.property
     def cuts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The keys at which to split the namespace into shards. In a hashed namespace, these are places of at most 8 bytes."""
@@ -2459,11 +2596,17 @@ class SetNamespaceRequest(_message.Message):
     INDEXED_PATHS_FIELD_NUMBER: _builtins.int
     FROM_SOURCE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """The name of the namespace."""
     budget_bytes: _builtins.int
+    """As in Namespace. If absent, the setting is left unchanged."""
     eviction: Global___Namespace.Eviction.ValueType
+    """As in Namespace. If absent, the setting is left unchanged."""
     strict_ttl: _builtins.bool
+    """As in Namespace. If absent, the setting is left unchanged."""
     replicas: _builtins.int
+    """As in Namespace. If absent, the setting is left unchanged."""
     dry_run: _builtins.bool
+    """If true, the call returns what it would do, and changes nothing."""
     eviction_policy: _builtins.str
     """As in Namespace. If empty, the policy is left unchanged. Naming one changes EXPIRING to CLOCK, but leaves NOEVICT."""
     drop_consumer: _builtins.str
@@ -2472,6 +2615,7 @@ class SetNamespaceRequest(_message.Message):
     all later changes.
     """
     discard_changes: _builtins.bool
+    """With `drop_consumer`: drops the consumer even if it has unconfirmed changes, which are then lost."""
     leases: _builtins.bool
     """As in Namespace. If absent, the setting is left unchanged."""
     uncompressed: _builtins.bool
@@ -2553,9 +2697,11 @@ class DeleteNamespaceRequest(_message.Message):
     CONFIRM_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """The name of the namespace."""
     confirm: _builtins.str
     """Must equal `name`, as a safeguard, because all keys are deleted."""
     dry_run: _builtins.bool
+    """If true, the call returns what it would do, and changes nothing."""
     def __init__(
         self,
         *,
@@ -2579,10 +2725,13 @@ class CreateNamespaceResponse(_message.Message):
     EXPLANATION_FIELD_NUMBER: _builtins.int
     SHARD_PER_NODE_FIELD_NUMBER: _builtins.int
     explanation: _builtins.str
+    """A human-readable description of what changed or, with `dry_run`, would change."""
     shard_per_node: _builtins.bool
     """True if the node honoured the request's `shard_per_node`."""
     @_builtins.property
-    def namespace(self) -> Global___Namespace: ...
+    def namespace(self) -> Global___Namespace:
+        """The new namespace."""
+
     def __init__(
         self,
         *,
@@ -2606,10 +2755,13 @@ class SetNamespaceResponse(_message.Message):
     EXPLANATION_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     explanation: _builtins.str
+    """A human-readable description of what changed or, with `dry_run`, would change."""
     incarnation: _builtins.int
     """As in ListNamespacesResponse."""
     @_builtins.property
-    def namespace(self) -> Global___Namespace: ...
+    def namespace(self) -> Global___Namespace:
+        """The namespace after the call."""
+
     def __init__(
         self,
         *,
@@ -2633,10 +2785,13 @@ class DeleteNamespaceResponse(_message.Message):
     EXPLANATION_FIELD_NUMBER: _builtins.int
     KNOWS_JOBS_FIELD_NUMBER: _builtins.int
     explanation: _builtins.str
+    """A human-readable description of what changed or, with `dry_run`, would change."""
     knows_jobs: _builtins.bool
     """Always true, for clients of 0.7.0. New code need not read it."""
     @_builtins.property
-    def namespace(self) -> Global___Namespace: ...
+    def namespace(self) -> Global___Namespace:
+        """The deleted namespace."""
+
     def __init__(
         self,
         *,
@@ -2717,6 +2872,7 @@ class Planning(_message.Message):
     below `idle_percent` (default 50).
     """
     idle_percent: _builtins.int
+    """See `busy_percent`. Default: 50."""
     skew_percent: _builtins.int
     """How far a node's bytes and leaders may deviate from its fair share, in percent. Default: 10."""
     @_builtins.property
@@ -2768,10 +2924,15 @@ class SetPlanningRequest(_message.Message):
     LIMITS_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     dry_run: _builtins.bool
+    """If true, the call returns what it would do, and changes nothing."""
     @_builtins.property
-    def pause(self) -> _containers.RepeatedScalarFieldContainer[Global___Planning.Policy.ValueType]: ...
+    def pause(self) -> _containers.RepeatedScalarFieldContainer[Global___Planning.Policy.ValueType]:
+        """The policies to pause."""
+
     @_builtins.property
-    def resume(self) -> _containers.RepeatedScalarFieldContainer[Global___Planning.Policy.ValueType]: ...
+    def resume(self) -> _containers.RepeatedScalarFieldContainer[Global___Planning.Policy.ValueType]:
+        """The policies to resume."""
+
     @_builtins.property
     def limits(self) -> Global___Planning:
         """The limits to change. Fields that are 0 are left unchanged."""
@@ -2798,7 +2959,9 @@ class GetPlanningResponse(_message.Message):
 
     PLANNING_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def planning(self) -> Global___Planning: ...
+    def planning(self) -> Global___Planning:
+        """The planner's settings."""
+
     def __init__(
         self,
         *,
@@ -2818,7 +2981,9 @@ class SetPlanningResponse(_message.Message):
 
     PLANNING_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def planning(self) -> Global___Planning: ...
+    def planning(self) -> Global___Planning:
+        """The planner's settings after the call."""
+
     def __init__(
         self,
         *,
@@ -2887,12 +3052,17 @@ class Proposal(_message.Message):
     TRANSFER_TO_FIELD_NUMBER: _builtins.int
     WHY_FIELD_NUMBER: _builtins.int
     policy: Global___Planning.Policy.ValueType
+    """The policy that proposes the step."""
     transfer_group: _builtins.int
     """Instead of a plan, a transfer of this group's leadership to the node `transfer_to`. 0 if the proposal is a plan."""
     transfer_to: _builtins.int
+    """See `transfer_group`."""
     why: _builtins.str
+    """A human-readable reason for the step."""
     @_builtins.property
-    def plan(self) -> Global___Plan: ...
+    def plan(self) -> Global___Plan:
+        """The split, merge or move that it would start."""
+
     def __init__(
         self,
         *,
@@ -2931,7 +3101,9 @@ class GetUpgradeResponse(_message.Message):
 
     UPGRADE_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def upgrade(self) -> Global___Upgrade: ...
+    def upgrade(self) -> Global___Upgrade:
+        """The present state."""
+
     def __init__(
         self,
         *,
@@ -3000,6 +3172,7 @@ class Upgrade(_message.Message):
     GROUPS_BEHIND_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     active_level: _builtins.int
+    """The feature level that the cluster uses now."""
     next_level: _builtins.int
     """The highest feature level that any node's version supports. If it equals `active_level`, there is nothing to
     finalize.
@@ -3015,7 +3188,9 @@ class Upgrade(_message.Message):
         """Human-readable reasons why the upgrade cannot be finalized now. Empty if it can."""
 
     @_builtins.property
-    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___UpgradeNode]: ...
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___UpgradeNode]:
+        """The version of each node."""
+
     @_builtins.property
     def groups_behind(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The shards that have not applied `active_level` yet. They do so as soon as they have a leader."""
@@ -3041,6 +3216,8 @@ Global___Upgrade: _TypeAlias = Upgrade  # noqa: Y015
 
 @_typing.final
 class UpgradeNode(_message.Message):
+    """The version of one node."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     ID_FIELD_NUMBER: _builtins.int
@@ -3050,8 +3227,11 @@ class UpgradeNode(_message.Message):
     PROGRAM_LEVEL_FIELD_NUMBER: _builtins.int
     STORED_LEVEL_FIELD_NUMBER: _builtins.int
     id: _builtins.int
+    """The node's id."""
     address: _builtins.str
+    """Its gRPC address, HOST:PORT."""
     up: _builtins.bool
+    """Whether it is up."""
     version: _builtins.str
     """The version of Holdfast on the node. Empty if it is not known."""
     program_level: _builtins.int

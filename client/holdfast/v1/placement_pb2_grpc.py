@@ -27,6 +27,10 @@ if _version_not_supported:
 
 class PlacementStub:
     """Inspects and changes the layout of the cluster. You can call any node.
+
+    A node forwards each change to the leader of the placement group. The leader answers only after a quorum has
+    confirmed its leadership, so it knows every change that was acknowledged earlier. Splits, merges and moves run in the
+    background as plans: the response identifies the plan, and GetPlan returns its progress.
     """
 
     def __init__(self, channel):
@@ -184,6 +188,10 @@ class PlacementStub:
 
 class PlacementServicer:
     """Inspects and changes the layout of the cluster. You can call any node.
+
+    A node forwards each change to the leader of the placement group. The leader answers only after a quorum has
+    confirmed its leadership, so it knows every change that was acknowledged earlier. Splits, merges and moves run in the
+    background as plans: the response identifies the plan, and GetPlan returns its progress.
     """
 
     def GetMap(self, request, context):
@@ -248,12 +256,7 @@ class PlacementServicer:
         raise NotImplementedError('Method not implemented!')
 
     def SplitShard(self, request, context):
-        """The calls below change the layout of the cluster. Any node accepts them and forwards them to the leader of the
-        placement group. The leader answers only after a quorum has confirmed its leadership, so it knows every change that
-        was acknowledged earlier. With `dry_run`, a call returns what it would do and changes nothing. Splits, merges and
-        moves run in the background as plans: the response identifies the plan, and GetPlan returns its progress.
-
-        Splits a shard in two, on the same nodes.
+        """Splits a shard in two, on the same nodes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -307,8 +310,8 @@ class PlacementServicer:
         raise NotImplementedError('Method not implemented!')
 
     def JoinCluster(self, request, context):
-        """Called by a node that joins the cluster, and returns its id. A retry with the same incarnation gets the same
-        answer.
+        """Internal: a node joins the cluster, and learns its id. A retry with the same incarnation gets the
+        same answer.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -588,6 +591,10 @@ def add_PlacementServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class Placement:
     """Inspects and changes the layout of the cluster. You can call any node.
+
+    A node forwards each change to the leader of the placement group. The leader answers only after a quorum has
+    confirmed its leadership, so it knows every change that was acknowledged earlier. Splits, merges and moves run in the
+    background as plans: the response identifies the plan, and GetPlan returns its progress.
     """
 
     @staticmethod

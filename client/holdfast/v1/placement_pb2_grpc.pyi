@@ -27,7 +27,12 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class PlacementStub:
-    """Inspects and changes the layout of the cluster. You can call any node."""
+    """Inspects and changes the layout of the cluster. You can call any node.
+
+    A node forwards each change to the leader of the placement group. The leader answers only after a quorum has
+    confirmed its leadership, so it knows every change that was acknowledged earlier. Splits, merges and moves run in the
+    background as plans: the response identifies the plan, and GetPlan returns its progress.
+    """
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -59,13 +64,7 @@ class PlacementStub:
     WatchMap: _grpc.UnaryStreamMultiCallable[_placement_pb2.WatchMapRequest, _placement_pb2.WatchMapResponse]
     """Streams the shard map: once immediately, and again whenever its epoch changes."""
     SplitShard: _grpc.UnaryUnaryMultiCallable[_placement_pb2.SplitShardRequest, _placement_pb2.SplitShardResponse]
-    """The calls below change the layout of the cluster. Any node accepts them and forwards them to the leader of the
-    placement group. The leader answers only after a quorum has confirmed its leadership, so it knows every change that
-    was acknowledged earlier. With `dry_run`, a call returns what it would do and changes nothing. Splits, merges and
-    moves run in the background as plans: the response identifies the plan, and GetPlan returns its progress.
-
-    Splits a shard in two, on the same nodes.
-    """
+    """Splits a shard in two, on the same nodes."""
     MergeShards: _grpc.UnaryUnaryMultiCallable[_placement_pb2.MergeShardsRequest, _placement_pb2.MergeShardsResponse]
     """Merges two adjacent shards that are on the same nodes."""
     MoveShard: _grpc.UnaryUnaryMultiCallable[_placement_pb2.MoveShardRequest, _placement_pb2.MoveShardResponse]
@@ -86,8 +85,8 @@ class PlacementStub:
     cluster really is new.
     """
     JoinCluster: _grpc.UnaryUnaryMultiCallable[_placement_pb2.JoinClusterRequest, _placement_pb2.JoinClusterResponse]
-    """Called by a node that joins the cluster, and returns its id. A retry with the same incarnation gets the same
-    answer.
+    """Internal: a node joins the cluster, and learns its id. A retry with the same incarnation gets the
+    same answer.
     """
     AddNode: _grpc.UnaryUnaryMultiCallable[_placement_pb2.AddNodeRequest, _placement_pb2.AddNodeResponse]
     """Registers a node in advance, so that it gets these settings when it joins from this address."""
@@ -150,7 +149,12 @@ class PlacementStub:
 
 @_typing.type_check_only
 class PlacementAsyncStub(PlacementStub):
-    """Inspects and changes the layout of the cluster. You can call any node."""
+    """Inspects and changes the layout of the cluster. You can call any node.
+
+    A node forwards each change to the leader of the placement group. The leader answers only after a quorum has
+    confirmed its leadership, so it knows every change that was acknowledged earlier. Splits, merges and moves run in the
+    background as plans: the response identifies the plan, and GetPlan returns its progress.
+    """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetMap: _aio.UnaryUnaryMultiCallable[_placement_pb2.GetMapRequest, _placement_pb2.GetMapResponse]  # type: ignore[assignment]
@@ -179,13 +183,7 @@ class PlacementAsyncStub(PlacementStub):
     WatchMap: _aio.UnaryStreamMultiCallable[_placement_pb2.WatchMapRequest, _placement_pb2.WatchMapResponse]  # type: ignore[assignment]
     """Streams the shard map: once immediately, and again whenever its epoch changes."""
     SplitShard: _aio.UnaryUnaryMultiCallable[_placement_pb2.SplitShardRequest, _placement_pb2.SplitShardResponse]  # type: ignore[assignment]
-    """The calls below change the layout of the cluster. Any node accepts them and forwards them to the leader of the
-    placement group. The leader answers only after a quorum has confirmed its leadership, so it knows every change that
-    was acknowledged earlier. With `dry_run`, a call returns what it would do and changes nothing. Splits, merges and
-    moves run in the background as plans: the response identifies the plan, and GetPlan returns its progress.
-
-    Splits a shard in two, on the same nodes.
-    """
+    """Splits a shard in two, on the same nodes."""
     MergeShards: _aio.UnaryUnaryMultiCallable[_placement_pb2.MergeShardsRequest, _placement_pb2.MergeShardsResponse]  # type: ignore[assignment]
     """Merges two adjacent shards that are on the same nodes."""
     MoveShard: _aio.UnaryUnaryMultiCallable[_placement_pb2.MoveShardRequest, _placement_pb2.MoveShardResponse]  # type: ignore[assignment]
@@ -206,8 +204,8 @@ class PlacementAsyncStub(PlacementStub):
     cluster really is new.
     """
     JoinCluster: _aio.UnaryUnaryMultiCallable[_placement_pb2.JoinClusterRequest, _placement_pb2.JoinClusterResponse]  # type: ignore[assignment]
-    """Called by a node that joins the cluster, and returns its id. A retry with the same incarnation gets the same
-    answer.
+    """Internal: a node joins the cluster, and learns its id. A retry with the same incarnation gets the
+    same answer.
     """
     AddNode: _aio.UnaryUnaryMultiCallable[_placement_pb2.AddNodeRequest, _placement_pb2.AddNodeResponse]  # type: ignore[assignment]
     """Registers a node in advance, so that it gets these settings when it joins from this address."""
@@ -269,7 +267,12 @@ class PlacementAsyncStub(PlacementStub):
     """
 
 class PlacementServicer(metaclass=_abc_1.ABCMeta):
-    """Inspects and changes the layout of the cluster. You can call any node."""
+    """Inspects and changes the layout of the cluster. You can call any node.
+
+    A node forwards each change to the leader of the placement group. The leader answers only after a quorum has
+    confirmed its leadership, so it knows every change that was acknowledged earlier. Splits, merges and moves run in the
+    background as plans: the response identifies the plan, and GetPlan returns its progress.
+    """
 
     @_abc_1.abstractmethod
     def GetMap(
@@ -350,13 +353,7 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         request: _placement_pb2.SplitShardRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.SplitShardResponse, _abc.Awaitable[_placement_pb2.SplitShardResponse]]:
-        """The calls below change the layout of the cluster. Any node accepts them and forwards them to the leader of the
-        placement group. The leader answers only after a quorum has confirmed its leadership, so it knows every change that
-        was acknowledged earlier. With `dry_run`, a call returns what it would do and changes nothing. Splits, merges and
-        moves run in the background as plans: the response identifies the plan, and GetPlan returns its progress.
-
-        Splits a shard in two, on the same nodes.
-        """
+        """Splits a shard in two, on the same nodes."""
 
     @_abc_1.abstractmethod
     def MergeShards(
@@ -419,8 +416,8 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         request: _placement_pb2.JoinClusterRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.JoinClusterResponse, _abc.Awaitable[_placement_pb2.JoinClusterResponse]]:
-        """Called by a node that joins the cluster, and returns its id. A retry with the same incarnation gets the same
-        answer.
+        """Internal: a node joins the cluster, and learns its id. A retry with the same incarnation gets the
+        same answer.
         """
 
     @_abc_1.abstractmethod

@@ -23,6 +23,8 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class RecoveryPlan(_message.Message):
+    """What a recovery does."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     ID_FIELD_NUMBER: _builtins.int
@@ -40,6 +42,7 @@ class RecoveryPlan(_message.Message):
     shards_kept: _builtins.int
     """The number of shards that stay unchanged."""
     placement_lost: _builtins.bool
+    """True if the placement group has lost its quorum too."""
     access_version: _builtins.int
     """The newest version of the access table (users, roles and API tokens) that a surviving node has."""
     finalizes_upgrade: _builtins.bool
@@ -55,7 +58,9 @@ class RecoveryPlan(_message.Message):
         """The nodes that do not answer. An address is empty if no surviving node knows it."""
 
     @_builtins.property
-    def survivors(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Replica]: ...
+    def survivors(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Replica]:
+        """The nodes that answer."""
+
     @_builtins.property
     def ranges(self) -> _containers.RepeatedCompositeFieldContainer[Global___RecoveredRange]:
         """The ranges that will get a new Raft group."""
@@ -84,6 +89,8 @@ Global___RecoveryPlan: _TypeAlias = RecoveryPlan  # noqa: Y015
 
 @_typing.final
 class RecoveredRange(_message.Message):
+    """A range of keys that gets a new Raft group."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     SOURCE_FIELD_NUMBER: _builtins.int
@@ -139,7 +146,9 @@ class GetRecoveryPlanResponse(_message.Message):
 
     PLAN_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def plan(self) -> Global___RecoveryPlan: ...
+    def plan(self) -> Global___RecoveryPlan:
+        """What ApplyRecovery would do now."""
+
     def __init__(
         self,
         *,
@@ -203,6 +212,8 @@ Global___ApplyRecoveryResponse: _TypeAlias = ApplyRecoveryResponse  # noqa: Y015
 
 @_typing.final
 class StepRecoveryRequest(_message.Message):
+    """Internal: see Recovery.StepRecovery."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     STEP_FIELD_NUMBER: _builtins.int
@@ -223,6 +234,8 @@ Global___StepRecoveryRequest: _TypeAlias = StepRecoveryRequest  # noqa: Y015
 
 @_typing.final
 class StepRecoveryResponse(_message.Message):
+    """Internal: see Recovery.StepRecovery."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     SURVEY_FIELD_NUMBER: _builtins.int

@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class RecoveryStub:
-    """You can call any surviving node, which contacts the other nodes itself.
+    """Serves `holdfast recover`, which restores service after a quorum was lost for good. You can call any surviving node,
+    which contacts the other nodes itself.
     """
 
     def __init__(self, channel):
@@ -53,7 +54,8 @@ class RecoveryStub:
 
 
 class RecoveryServicer:
-    """You can call any surviving node, which contacts the other nodes itself.
+    """Serves `holdfast recover`, which restores service after a quorum was lost for good. You can call any surviving node,
+    which contacts the other nodes itself.
     """
 
     def GetRecoveryPlan(self, request, context):
@@ -73,7 +75,7 @@ class RecoveryServicer:
         raise NotImplementedError('Method not implemented!')
 
     def StepRecovery(self, request, context):
-        """Internal: only nodes call this.
+        """Internal: the node that leads a recovery gives another node its next step.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -106,7 +108,8 @@ def add_RecoveryServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Recovery:
-    """You can call any surviving node, which contacts the other nodes itself.
+    """Serves `holdfast recover`, which restores service after a quorum was lost for good. You can call any surviving node,
+    which contacts the other nodes itself.
     """
 
     @staticmethod

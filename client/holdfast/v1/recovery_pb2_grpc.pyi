@@ -29,7 +29,9 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class RecoveryStub:
-    """You can call any surviving node, which contacts the other nodes itself."""
+    """Serves `holdfast recover`, which restores service after a quorum was lost for good. You can call any surviving node,
+    which contacts the other nodes itself.
+    """
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -43,11 +45,13 @@ class RecoveryStub:
     check that you cannot reach any of them yourself.
     """
     StepRecovery: _grpc.UnaryUnaryMultiCallable[_recovery_pb2.StepRecoveryRequest, _recovery_pb2.StepRecoveryResponse]
-    """Internal: only nodes call this."""
+    """Internal: the node that leads a recovery gives another node its next step."""
 
 @_typing.type_check_only
 class RecoveryAsyncStub(RecoveryStub):
-    """You can call any surviving node, which contacts the other nodes itself."""
+    """Serves `holdfast recover`, which restores service after a quorum was lost for good. You can call any surviving node,
+    which contacts the other nodes itself.
+    """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetRecoveryPlan: _aio.UnaryUnaryMultiCallable[_recovery_pb2.GetRecoveryPlanRequest, _recovery_pb2.GetRecoveryPlanResponse]  # type: ignore[assignment]
@@ -58,10 +62,12 @@ class RecoveryAsyncStub(RecoveryStub):
     check that you cannot reach any of them yourself.
     """
     StepRecovery: _aio.UnaryUnaryMultiCallable[_recovery_pb2.StepRecoveryRequest, _recovery_pb2.StepRecoveryResponse]  # type: ignore[assignment]
-    """Internal: only nodes call this."""
+    """Internal: the node that leads a recovery gives another node its next step."""
 
 class RecoveryServicer(metaclass=_abc_1.ABCMeta):
-    """You can call any surviving node, which contacts the other nodes itself."""
+    """Serves `holdfast recover`, which restores service after a quorum was lost for good. You can call any surviving node,
+    which contacts the other nodes itself.
+    """
 
     @_abc_1.abstractmethod
     def GetRecoveryPlan(
@@ -88,6 +94,6 @@ class RecoveryServicer(metaclass=_abc_1.ABCMeta):
         request: _recovery_pb2.StepRecoveryRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_recovery_pb2.StepRecoveryResponse, _abc.Awaitable[_recovery_pb2.StepRecoveryResponse]]:
-        """Internal: only nodes call this."""
+        """Internal: the node that leads a recovery gives another node its next step."""
 
 def add_RecoveryServicer_to_server(servicer: RecoveryServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -42,9 +42,13 @@ class RolloutPlan(_message.Message):
     PRIORITY_FIELD_NUMBER: _builtins.int
     MUTE_FIRMWARE_FIELD_NUMBER: _builtins.int
     desired: _builtins.str
-    """A JSON merge patch for `desired`, without empty objects."""
+    """A merge patch for `desired` without empty objects, as JSON inside a string: in grpcurl, "desired": "{\\"mode\\":
+    \\"eco\\"}".
+    """
     canary_percent: _builtins.float
+    """The size of the first stage, in percent of the selected devices. It has at least one device. Default: 1."""
     canary_devices: _builtins.int
+    """The size of the first stage, as a number of devices. Use it instead of `canary_percent`."""
     growth: _builtins.float
     """The factor by which the number of devices grows after each stage, 1.01 to 1000. Default: 5. A stage grows less if
     fewer than half of the devices have answered.
@@ -141,6 +145,8 @@ Global___RolloutPlan: _TypeAlias = RolloutPlan  # noqa: Y015
 
 @_typing.final
 class Rollout(_message.Message):
+    """A rollout's plan, state and progress."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     @_typing.final
@@ -201,7 +207,9 @@ class Rollout(_message.Message):
     WAITS_SINCE_MS_FIELD_NUMBER: _builtins.int
     AWAITED_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
+    """The namespace of its devices."""
     name: _builtins.str
+    """The rollout's name."""
     state: _builtins.str
     """running, paused, standing, done, aborting, aborted, undoing or undone. After a dry run: planned."""
     reason: _builtins.str
@@ -231,7 +239,9 @@ class Rollout(_message.Message):
     waits_since_ms: _builtins.int
     """Since when the stage has waited for devices that are silent or do not answer, in ms since 1970, or else 0."""
     @_builtins.property
-    def plan(self) -> Global___RolloutPlan: ...
+    def plan(self) -> Global___RolloutPlan:
+        """What it does."""
+
     @_builtins.property
     def counts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """The devices of `verdicts` in more detail, by the outcomes that RolloutDevice lists.
@@ -279,6 +289,8 @@ Global___Rollout: _TypeAlias = Rollout  # noqa: Y015
 
 @_typing.final
 class RolloutDevice(_message.Message):
+    """What a rollout knows of one device."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     DEVICE_FIELD_NUMBER: _builtins.int
@@ -286,6 +298,7 @@ class RolloutDevice(_message.Message):
     DETAIL_FIELD_NUMBER: _builtins.int
     VERDICT_FIELD_NUMBER: _builtins.int
     device: _builtins.str
+    """The device's name."""
     outcome: _builtins.str
     """The device's state in more detail than `verdict`:
     waiting     it has not been written. After the stages of a group's change: it has not been rewritten
@@ -337,6 +350,7 @@ class RolloutsStartRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     ALL_DEVICES_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
+    """The namespace. Default: "default"."""
     name: _builtins.str
     """Follows the same rules as a namespace name."""
     dry_run: _builtins.bool
@@ -350,7 +364,9 @@ class RolloutsStartRequest(_message.Message):
     from 0.7.0 is finalized, send an empty `selection` too, which alone means the same until then.
     """
     @_builtins.property
-    def plan(self) -> Global___RolloutPlan: ...
+    def plan(self) -> Global___RolloutPlan:
+        """What the rollout does. Required."""
+
     def __init__(
         self,
         *,
@@ -375,7 +391,9 @@ class RolloutsStartResponse(_message.Message):
 
     ROLLOUT_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def rollout(self) -> Global___Rollout: ...
+    def rollout(self) -> Global___Rollout:
+        """The rollout that was started or, with `dry_run`, would be."""
+
     def __init__(
         self,
         *,
@@ -396,7 +414,9 @@ class RolloutsGetRequest(_message.Message):
     NAMESPACE_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
+    """The namespace. Default: "default"."""
     name: _builtins.str
+    """The rollout's name. Required."""
     def __init__(
         self,
         *,
@@ -417,7 +437,9 @@ class RolloutsGetResponse(_message.Message):
 
     ROLLOUT_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def rollout(self) -> Global___Rollout: ...
+    def rollout(self) -> Global___Rollout:
+        """Its present state."""
+
     def __init__(
         self,
         *,
@@ -439,6 +461,7 @@ class RolloutsListRequest(_message.Message):
     ALL_NAMESPACES_FIELD_NUMBER: _builtins.int
     LIMIT_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
+    """The namespace. Default: "default"."""
     all_namespaces: _builtins.bool
     """Ignore `namespace`, and list the rollouts of every namespace on which the caller has ADMIN."""
     limit: _builtins.int
@@ -494,6 +517,7 @@ class RolloutsChangeRequest(_message.Message):
         ACTION_PAUSE: RolloutsChangeRequest._Action.ValueType  # 1
         """Stops writing further devices. PAUSE and RESUME return INVALID once the rollout has ended or is aborting."""
         ACTION_RESUME: RolloutsChangeRequest._Action.ValueType  # 2
+        """Continues a paused rollout."""
         ACTION_ABORT: RolloutsChangeRequest._Action.ValueType  # 3
         """Ends the rollout, and takes the change back from the devices that have not fetched it."""
         ACTION_UNDO: RolloutsChangeRequest._Action.ValueType  # 4
@@ -507,6 +531,7 @@ class RolloutsChangeRequest(_message.Message):
     ACTION_PAUSE: RolloutsChangeRequest.Action.ValueType  # 1
     """Stops writing further devices. PAUSE and RESUME return INVALID once the rollout has ended or is aborting."""
     ACTION_RESUME: RolloutsChangeRequest.Action.ValueType  # 2
+    """Continues a paused rollout."""
     ACTION_ABORT: RolloutsChangeRequest.Action.ValueType  # 3
     """Ends the rollout, and takes the change back from the devices that have not fetched it."""
     ACTION_UNDO: RolloutsChangeRequest.Action.ValueType  # 4
@@ -520,8 +545,11 @@ class RolloutsChangeRequest(_message.Message):
     ACTION_FIELD_NUMBER: _builtins.int
     IF_CREATED_MS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
+    """The namespace. Default: "default"."""
     name: _builtins.str
+    """The rollout's name. Required."""
     action: Global___RolloutsChangeRequest.Action.ValueType
+    """What to do. Required."""
     if_created_ms: _builtins.int
     """Guards against changing a newer rollout with the same name: the call returns CONDITION_FAILED unless the rollout has
     this `created_ms`.
@@ -550,7 +578,9 @@ class RolloutsChangeResponse(_message.Message):
 
     ROLLOUT_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def rollout(self) -> Global___Rollout: ...
+    def rollout(self) -> Global___Rollout:
+        """The rollout after the call. Its worker may still have to act."""
+
     def __init__(
         self,
         *,
@@ -572,7 +602,9 @@ class RolloutsExcuseRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     DEVICES_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
+    """The namespace. Default: "default"."""
     name: _builtins.str
+    """The rollout's name. Required."""
     @_builtins.property
     def devices(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The names of 1 to 1000 devices."""
@@ -628,17 +660,21 @@ class RolloutsSurveyRequest(_message.Message):
     ONLY_MARKED_FIELD_NUMBER: _builtins.int
     DEVICES_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
+    """The namespace. Default: "default"."""
     name: _builtins.str
+    """The rollout's name. Required."""
     limit: _builtins.int
     """The most devices to list in one page, up to 1000. 0 means 1000."""
     page: _builtins.bytes
-    """The `next` of the previous page."""
+    """The `next` of the previous page, unchanged. It is no page number, and anything else is INVALID. Leave it empty for
+    the first page.
+    """
     rank_max: _builtins.int
-    """For workers: only the waiting and refused devices up to this rank. The most recently heard devices have the lowest
+    """Internal: only the waiting and refused devices up to this rank. The most recently heard devices have the lowest
     ranks, and devices that already report the values have 65536. Default: all devices.
     """
     until: _builtins.bytes
-    """For workers: as in DevicesFindRequest. It is ignored if the plan lists its devices."""
+    """Internal: as in DevicesFindRequest. It is ignored if the plan lists its devices."""
     only_marked: _builtins.bool
     """Only the devices that the rollout has written, which is much quicker in a large selection."""
     @_builtins.property
@@ -658,17 +694,22 @@ class RolloutsSurveyRequest(_message.Message):
         limit: _builtins.int = ...,
         page: _builtins.bytes = ...,
         rank_max: _builtins.int | None = ...,
-        until: _builtins.bytes = ...,
+        until: _builtins.bytes | None = ...,
         only_marked: _builtins.bool = ...,
         devices: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "rank_max", b"rank_max"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "_until", b"_until", "rank_max", b"rank_max", "until", b"until"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "devices", b"devices", "limit", b"limit", "name", b"name", "namespace", b"namespace", "only_marked", b"only_marked", "outcomes", b"outcomes", "page", b"page", "rank_max", b"rank_max", "until", b"until"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max", "_until", b"_until", "devices", b"devices", "limit", b"limit", "name", b"name", "namespace", b"namespace", "only_marked", b"only_marked", "outcomes", b"outcomes", "page", b"page", "rank_max", b"rank_max", "until", b"until"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__rank_max: _TypeAlias = _typing.Literal["rank_max"]  # noqa: Y015
     _WhichOneofArgType__rank_max: _TypeAlias = _typing.Literal["_rank_max", b"_rank_max"]  # noqa: Y015
+    _WhichOneofReturnType__until: _TypeAlias = _typing.Literal["until"]  # noqa: Y015
+    _WhichOneofArgType__until: _TypeAlias = _typing.Literal["_until", b"_until"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__rank_max) -> _WhichOneofReturnType__rank_max | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__until) -> _WhichOneofReturnType__until | None: ...
 
 Global___RolloutsSurveyRequest: _TypeAlias = RolloutsSurveyRequest  # noqa: Y015
 
@@ -729,28 +770,30 @@ class RolloutsSurveyResponse(_message.Message):
     PLACES_FIELD_NUMBER: _builtins.int
     STANDS_FIELD_NUMBER: _builtins.int
     next: _builtins.bytes
-    """Empty on the last page. The values ascend in byte order."""
+    """Send this as `page` to get the next page. Empty on the last page."""
     now_ms: _builtins.int
     """The cluster's time, in ms since 1970."""
     step: _builtins.int
-    """For workers: the highest step that has written one of these devices, or 0 if none has."""
+    """Internal: the highest step that has written one of these devices, or 0 if none has."""
     kept_bad: _builtins.int
-    """For workers: how many of the `kept` devices are bad. The others are unknown."""
+    """Internal: how many of the `kept` devices are bad. The others are unknown."""
     due_ms: _builtins.int
     """Always 0."""
     places: _builtins.int
-    """For workers: how many of the examined devices hold a place in a stage."""
+    """Internal: how many of the examined devices hold a place in a stage."""
     stands: _builtins.bool
-    """For workers: the rollout's change of a group counts for all members. A node of 0.7.0 leaves it out."""
+    """Internal: the rollout's change of a group counts for all members. A node of 0.7.0 leaves it out."""
     @_builtins.property
-    def devices(self) -> _containers.RepeatedCompositeFieldContainer[Global___RolloutDevice]: ...
+    def devices(self) -> _containers.RepeatedCompositeFieldContainer[Global___RolloutDevice]:
+        """The devices of this page that have one of the requested outcomes."""
+
     @_builtins.property
     def counts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """All devices that this page examined, by outcome."""
 
     @_builtins.property
     def unmarked(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
-        """For workers: the part of `counts` that the rollout has never written."""
+        """Internal: the part of `counts` that the rollout has never written."""
 
     def __init__(
         self,
@@ -778,6 +821,8 @@ Global___RolloutsSurveyResponse: _TypeAlias = RolloutsSurveyResponse  # noqa: Y0
 
 @_typing.final
 class RolloutsStepRequest(_message.Message):
+    """Internal: see Rollouts.Step."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     NAMESPACE_FIELD_NUMBER: _builtins.int
@@ -785,7 +830,9 @@ class RolloutsStepRequest(_message.Message):
     ID_FIELD_NUMBER: _builtins.int
     STEP_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
+    """The namespace. Default: "default"."""
     name: _builtins.str
+    """The rollout's name. Required."""
     id: _builtins.str
     """The job's id."""
     step: _builtins.int
@@ -808,6 +855,8 @@ Global___RolloutsStepRequest: _TypeAlias = RolloutsStepRequest  # noqa: Y015
 
 @_typing.final
 class RolloutsStepResponse(_message.Message):
+    """Internal: see Rollouts.Step."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     @_typing.final

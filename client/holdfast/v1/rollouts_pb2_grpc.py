@@ -141,7 +141,7 @@ class RolloutsServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Step(self, request, context):
-        """For workers: writes the devices of the step that the job has saved.
+        """Internal: a worker writes the devices of the step that the job has saved.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -68,7 +68,7 @@ class RolloutsStub:
     Survey: _grpc.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsSurveyRequest, _rollouts_pb2.RolloutsSurveyResponse]
     """Examines a rollout's devices now, and returns their verdicts in pages."""
     Step: _grpc.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsStepRequest, _rollouts_pb2.RolloutsStepResponse]
-    """For workers: writes the devices of the step that the job has saved."""
+    """Internal: a worker writes the devices of the step that the job has saved."""
 
 @_typing.type_check_only
 class RolloutsAsyncStub(RolloutsStub):
@@ -110,7 +110,7 @@ class RolloutsAsyncStub(RolloutsStub):
     Survey: _aio.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsSurveyRequest, _rollouts_pb2.RolloutsSurveyResponse]  # type: ignore[assignment]
     """Examines a rollout's devices now, and returns their verdicts in pages."""
     Step: _aio.UnaryUnaryMultiCallable[_rollouts_pb2.RolloutsStepRequest, _rollouts_pb2.RolloutsStepResponse]  # type: ignore[assignment]
-    """For workers: writes the devices of the step that the job has saved."""
+    """Internal: a worker writes the devices of the step that the job has saved."""
 
 class RolloutsServicer(metaclass=_abc_1.ABCMeta):
     """A rollout is a job: the nodes store it, and a worker runs it. You can call any node. Every method needs the ADMIN
@@ -191,6 +191,6 @@ class RolloutsServicer(metaclass=_abc_1.ABCMeta):
         request: _rollouts_pb2.RolloutsStepRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_rollouts_pb2.RolloutsStepResponse, _abc.Awaitable[_rollouts_pb2.RolloutsStepResponse]]:
-        """For workers: writes the devices of the step that the job has saved."""
+        """Internal: a worker writes the devices of the step that the job has saved."""
 
 def add_RolloutsServicer_to_server(servicer: RolloutsServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

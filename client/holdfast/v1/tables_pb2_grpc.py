@@ -70,15 +70,16 @@ class TablesServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Claim(self, request, context):
-        """For the job's worker: checks that nothing else writes the job's keys, and makes its table the owner of the devices'
-        own values. When it returns, other writes of them are refused. It needs ADMIN on the namespace.
+        """Internal: a job's worker checks that nothing else writes the job's keys, and makes its table the owner of the
+        devices' own values. When it returns, other writes of them are refused. It needs ADMIN on the namespace.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Release(self, request, context):
-        """Ends that ownership, if this job has it. The job need not exist any more. It needs ADMIN on the namespace.
+        """Internal: ends the ownership that Claim gave a job, if the job has it. The job need not exist any more. It needs
+        ADMIN on the namespace.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -43,11 +43,13 @@ class TablesStub:
     while the cluster refuses a row. Otherwise it waits until shortly before the deadline, and then fails with LAGGING.
     """
     Claim: _grpc.UnaryUnaryMultiCallable[_tables_pb2.TablesClaimRequest, _tables_pb2.TablesClaimResponse]
-    """For the job's worker: checks that nothing else writes the job's keys, and makes its table the owner of the devices'
-    own values. When it returns, other writes of them are refused. It needs ADMIN on the namespace.
+    """Internal: a job's worker checks that nothing else writes the job's keys, and makes its table the owner of the
+    devices' own values. When it returns, other writes of them are refused. It needs ADMIN on the namespace.
     """
     Release: _grpc.UnaryUnaryMultiCallable[_tables_pb2.TablesReleaseRequest, _tables_pb2.TablesReleaseResponse]
-    """Ends that ownership, if this job has it. The job need not exist any more. It needs ADMIN on the namespace."""
+    """Internal: ends the ownership that Claim gave a job, if the job has it. The job need not exist any more. It needs
+    ADMIN on the namespace.
+    """
 
 @_typing.type_check_only
 class TablesAsyncStub(TablesStub):
@@ -64,11 +66,13 @@ class TablesAsyncStub(TablesStub):
     while the cluster refuses a row. Otherwise it waits until shortly before the deadline, and then fails with LAGGING.
     """
     Claim: _aio.UnaryUnaryMultiCallable[_tables_pb2.TablesClaimRequest, _tables_pb2.TablesClaimResponse]  # type: ignore[assignment]
-    """For the job's worker: checks that nothing else writes the job's keys, and makes its table the owner of the devices'
-    own values. When it returns, other writes of them are refused. It needs ADMIN on the namespace.
+    """Internal: a job's worker checks that nothing else writes the job's keys, and makes its table the owner of the
+    devices' own values. When it returns, other writes of them are refused. It needs ADMIN on the namespace.
     """
     Release: _aio.UnaryUnaryMultiCallable[_tables_pb2.TablesReleaseRequest, _tables_pb2.TablesReleaseResponse]  # type: ignore[assignment]
-    """Ends that ownership, if this job has it. The job need not exist any more. It needs ADMIN on the namespace."""
+    """Internal: ends the ownership that Claim gave a job, if the job has it. The job need not exist any more. It needs
+    ADMIN on the namespace.
+    """
 
 class TablesServicer(metaclass=_abc_1.ABCMeta):
     """A table is followed by a job, which `holdfast follow create` starts. You can call any node. Every method is safe to
@@ -94,8 +98,8 @@ class TablesServicer(metaclass=_abc_1.ABCMeta):
         request: _tables_pb2.TablesClaimRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_tables_pb2.TablesClaimResponse, _abc.Awaitable[_tables_pb2.TablesClaimResponse]]:
-        """For the job's worker: checks that nothing else writes the job's keys, and makes its table the owner of the devices'
-        own values. When it returns, other writes of them are refused. It needs ADMIN on the namespace.
+        """Internal: a job's worker checks that nothing else writes the job's keys, and makes its table the owner of the
+        devices' own values. When it returns, other writes of them are refused. It needs ADMIN on the namespace.
         """
 
     @_abc_1.abstractmethod
@@ -104,6 +108,8 @@ class TablesServicer(metaclass=_abc_1.ABCMeta):
         request: _tables_pb2.TablesReleaseRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_tables_pb2.TablesReleaseResponse, _abc.Awaitable[_tables_pb2.TablesReleaseResponse]]:
-        """Ends that ownership, if this job has it. The job need not exist any more. It needs ADMIN on the namespace."""
+        """Internal: ends the ownership that Claim gave a job, if the job has it. The job need not exist any more. It needs
+        ADMIN on the namespace.
+        """
 
 def add_TablesServicer_to_server(servicer: TablesServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

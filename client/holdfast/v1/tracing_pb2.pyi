@@ -53,11 +53,14 @@ class ListSlowOperationsResponse(_message.Message):
 
     @_typing.final
     class SilentNode(_message.Message):
+        """A node that did not answer."""
+
         DESCRIPTOR: _descriptor.Descriptor
 
         NODE_FIELD_NUMBER: _builtins.int
         PROBLEM_FIELD_NUMBER: _builtins.int
         node: _builtins.int
+        """The node's id."""
         problem: _builtins.str
         """A human-readable reason."""
         def __init__(
@@ -110,6 +113,8 @@ class SlowOperation(_message.Message):
 
     @_typing.final
     class Part(_message.Message):
+        """One stage of an operation."""
+
         DESCRIPTOR: _descriptor.Descriptor
 
         NAME_FIELD_NUMBER: _builtins.int
@@ -126,6 +131,7 @@ class SlowOperation(_message.Message):
           answer   values were read and the answer was encoded, or waited for memory or its receiver
         """
         duration_us: _builtins.int
+        """The time spent in it, in microseconds."""
         def __init__(
             self,
             *,
@@ -158,6 +164,7 @@ class SlowOperation(_message.Message):
     duration_us: _builtins.int
     """The time from its arrival until its answer was ready, in microseconds."""
     namespace: _builtins.str
+    """The namespace of the operations."""
     group: _builtins.int
     """The shard's id. 0 if the operation never reached a shard."""
     kind: _builtins.str

@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class TracingStub:
-    """Missing associated documentation comment in .proto file."""
+    """Shows where slow operations have spent their time.
+    """
 
     def __init__(self, channel):
         """Constructor.
@@ -42,7 +43,8 @@ class TracingStub:
 
 
 class TracingServicer:
-    """Missing associated documentation comment in .proto file."""
+    """Shows where slow operations have spent their time.
+    """
 
     def ListSlowOperations(self, request, context):
         """Lists the most recent slow operations on keys and devices. The answering node asks the other nodes, and waits about
@@ -69,7 +71,8 @@ def add_TracingServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Tracing:
-    """Missing associated documentation comment in .proto file."""
+    """Shows where slow operations have spent their time.
+    """
 
     @staticmethod
     def ListSlowOperations(request,

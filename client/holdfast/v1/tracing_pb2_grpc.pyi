@@ -27,6 +27,8 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class TracingStub:
+    """Shows where slow operations have spent their time."""
+
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
@@ -38,6 +40,8 @@ class TracingStub:
 
 @_typing.type_check_only
 class TracingAsyncStub(TracingStub):
+    """Shows where slow operations have spent their time."""
+
     def __init__(self, channel: _aio.Channel) -> None: ...
     ListSlowOperations: _aio.UnaryUnaryMultiCallable[_tracing_pb2.ListSlowOperationsRequest, _tracing_pb2.ListSlowOperationsResponse]  # type: ignore[assignment]
     """Lists the most recent slow operations on keys and devices. The answering node asks the other nodes, and waits about
@@ -45,6 +49,8 @@ class TracingAsyncStub(TracingStub):
     """
 
 class TracingServicer(metaclass=_abc_1.ABCMeta):
+    """Shows where slow operations have spent their time."""
+
     @_abc_1.abstractmethod
     def ListSlowOperations(
         self,

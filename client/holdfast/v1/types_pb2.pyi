@@ -328,10 +328,11 @@ class TokenEntry(_message.Message):
     GROUP_FIELD_NUMBER: _builtins.int
     INDEX_FIELD_NUMBER: _builtins.int
     start: _builtins.bytes
-    """The range from `start` (inclusive) to `end` (exclusive). Each bound is the namespace, a NUL byte and a place. A
-    key's place is the key itself, unless the namespace is hashed (see Units).
+    """The first place of the range, after the namespace and a NUL byte. A key's place is the key itself, unless the
+    namespace is hashed (see Units).
     """
     end: _builtins.bytes
+    """The end of the range (exclusive), in the same form."""
     group: _builtins.int
     """The Raft group (shard) that served the range. When a key moves to another group, that group always has a higher id."""
     index: _builtins.int
@@ -472,7 +473,9 @@ class Shard(_message.Message):
     leader: _builtins.int
     """The id of the leader's node, as far as the answering node knows. 0 if it is not known."""
     @_builtins.property
-    def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___Replica]: ...
+    def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___Replica]:
+        """The nodes that hold the shard."""
+
     @_builtins.property
     def units(self) -> Global___Units:
         """Set only if the namespace is hashed, and then the same in all its shards. A namespace that was deleted and created
@@ -739,6 +742,7 @@ class OwningTable(_message.Message):
     job: _builtins.str
     """The name and the id of the job that follows it."""
     job_id: _builtins.str
+    """The id of the job that follows the table."""
     has_labels: _builtins.bool
     """Whether it owns the devices' labels too."""
     prefix: _builtins.str
@@ -768,7 +772,9 @@ class IndexedPaths(_message.Message):
 
     PATHS_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """As in Namespace.indexed_paths."""
+
     def __init__(
         self,
         *,
@@ -830,6 +836,7 @@ class Mirror(_message.Message):
     IS_BROKEN_FIELD_NUMBER: _builtins.int
     SILENCE_MS_FIELD_NUMBER: _builtins.int
     role: Global___Mirror.Role.ValueType
+    """The part that this namespace plays."""
     peer: _builtins.str
     """A human-readable description of the other cluster, such as its name and addresses, 1..256 bytes. It appears in the
     error when a write is refused.
