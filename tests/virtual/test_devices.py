@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
 
 import grpc
@@ -11,6 +12,7 @@ import pytest
 from holdfast import Outcome, Reason
 from holdfast._shared.documents.store import DELETED_PREFIX
 from holdfast.v1 import devices_pb2 as pb
+from holdfast.v1.devices_pb2_grpc import DevicesStub
 
 from tests.virtual.devices import SPACE, WITH_DEVICE_PORT, call, device_stubs, fleet
 from tests.virtual.scenarios import paused, with_cluster
@@ -42,6 +44,30 @@ async def test_all_nodes_update_and_watch_one_device_through_a_split(cluster):
     (shard,) = await cluster.shards(SPACE)
     await cluster.carry_out("SplitShard", group=shard.group, place=b"\x80")
     await update_and_watch(range(8, 16))
+
+
+@pytest.mark.parametrize("is_hashed", [True, False])
+@with_cluster(1)
+async def test_a_page_that_no_response_has_given_is_refused(cluster, is_hashed):
+    """It would leave out the devices before it. Only a caller that sets `until` may begin anywhere."""
+    for namespace in ("lamps", "fans"):
+        await cluster.create(namespace, hashed=is_hashed, eviction="EVICTION_NOEVICT")
+        devices = (await cluster.client(namespace)).devices
+        for name in ("a", "b", "c"):
+            await devices.update(name, {"on": True})
+    stub = DevicesStub(cluster.stubs(1).channel)
+    first = await stub.List(pb.DevicesListRequest(namespace="lamps", limit=1))
+    of_fans = await stub.List(pb.DevicesListRequest(namespace="fans", limit=1))
+    methods = {"List": pb.DevicesListRequest, "Find": pb.DevicesFindRequest, "Count": pb.DevicesCountRequest}
+
+    for method, request in methods.items():
+        for page in (b"2", base64.b64decode("1000"), b"page two, please", first.next[:-1], of_fans.next):
+            with pytest.raises(grpc.aio.AioRpcError, match="page: is not the `next` of a page"):
+                await getattr(stub, method)(request(namespace="lamps", page=page))
+
+    rest = await stub.List(pb.DevicesListRequest(namespace="lamps", page=first.next))
+    assert sorted(each.device for each in (*first.documents, *rest.documents)) == ["a", "b", "c"]
+    assert (await stub.Count(pb.DevicesCountRequest(namespace="lamps", page=b"\0", until=b""))).total == 3
 
 
 async def displace_receipts(stub, device):

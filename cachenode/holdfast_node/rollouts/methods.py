@@ -6,7 +6,7 @@ from contextlib import aclosing
 from functools import partial
 
 from holdfast._shared.device_rules import DeviceRules
-from holdfast._shared.documents import gate
+from holdfast._shared.documents import gate, paging
 from holdfast._shared.documents.groups import Groups, GroupStore
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.listing import check_finalized
@@ -15,7 +15,7 @@ from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.rollouts import BATCH_MAX, GIVING, OUTCOMES_ASKED, VERDICTS, Action, Goal, Outcome
 from holdfast.errors import Reason, error
-from holdfast.keys import KEY_BYTES_MAX, KeyRange
+from holdfast.keys import KEY_BYTES_MAX
 from holdfast.v1 import rollouts_pb2 as pb
 from holdfast.v1.cache_pb2 import DeviceStep
 from holdfast.v1.device_record_pb2 import DeviceSearch
@@ -126,9 +126,7 @@ class Methods:
         _check_survey(request)
         store, selector = self._store, await self._selector(request)
         tally, following = selector.survey.tally, b""
-        steps = selector.read(
-            KeyRange(request.page, request.until), lambda: request.limit - len(tally.devices)
-        )
+        steps = selector.read(paging.places_of(store, request), lambda: request.limit - len(tally.devices))
         async with aclosing(steps):
             async for documents, following in steps:  # noqa: B007 - the last one is the page's `next`
                 for document in documents:
@@ -138,6 +136,7 @@ class Methods:
                     break
         if not selector.is_by_names:  # those that this node has judged came after their shard's
             tally.devices.sort(key=lambda each: store.place_of(each.device.encode()))
+        following = paging.next_for(store, request, following)
         return pb.RolloutsSurveyResponse(
             **tally.fields(), next=following, now_ms=store.now_ms, stands=selector.stands
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, Final
 
-from holdfast._shared.documents import gate, rows
+from holdfast._shared.documents import gate, paging, rows
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.exporting import line_of_stored
 from holdfast._shared.documents.search import Search, Tally
@@ -83,8 +83,10 @@ async def find(store: Store, request: pb.DevicesFindRequest) -> pb.DevicesFindRe
         query.selection.deleted_rows = WITH_DELETED_ROWS  # their versions keep older rows from returning
     search = await _search_of(store, query)
     keys = SCAN_KEYS if search.selection.is_open else SEARCH_KEYS
-    with Walk(store, query, search, KeyRange(request.page, request.until), keys) as walk:
-        return await _page_of(store, request, walk)
+    with Walk(store, query, search, paging.places_of(store, request), keys) as walk:
+        response = await _page_of(store, request, walk)
+    response.next = paging.next_for(store, request, response.next)
+    return response
 
 
 async def _page_of(store: Store, request: pb.DevicesFindRequest, walk: Walk) -> pb.DevicesFindResponse:
@@ -123,14 +125,16 @@ async def list_page(store: Store, request: pb.DevicesListRequest) -> pb.DevicesL
     selection = pb.DeviceSelection(
         prefix=request.prefix, labels=request.labels, differs=request.differs, silent_ms=request.silent_ms
     )
-    paging: Any = {"limit": request.limit, "page": request.page, "with_fields": request.with_fields}
-    response = await find(store, pb.DevicesFindRequest(selection=selection, **paging))
+    search = pb.DevicesFindRequest(
+        selection=selection, limit=request.limit, page=request.page, with_fields=request.with_fields
+    )
+    response = await find(store, search)
     return pb.DevicesListResponse(documents=response.documents, next=response.next, scan=_scan_in(response))
 
 
 async def count(store: Store, request: pb.DevicesCountRequest) -> pb.DevicesCountResponse:
     search = await _search_of(store, query := DeviceSearch(selection=request.selection, by=request.by))
-    whole, tally, following = KeyRange(request.page, request.until), Tally(), b""
+    whole, tally, following = paging.places_of(store, request), Tally(), b""
 
     async def count_in(places: KeyRange) -> None:
         nonlocal following
@@ -150,5 +154,5 @@ async def count(store: Store, request: pb.DevicesCountRequest) -> pb.DevicesCoun
         message = f"the deadline passed at a count of {tally.total}: give it more time, or set `paged`"
         raise error(Reason.DEADLINE, message) from None
     response = tally.message()
-    response.next = following
+    response.next = paging.next_for(store, request, following)
     return response
