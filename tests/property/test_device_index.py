@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 from holdfast._shared.device_prefixes import PLAIN
+from holdfast._shared.documents import patches
 from holdfast._shared.documents.search import Tally
 from holdfast._shared.indexed_paths import paths_in
 from holdfast.keys import KeyRange
@@ -158,6 +159,45 @@ def test_only_a_search_that_scans_says_what_would_help(asked, advice):
     reason = tidy_replica("reported/firmware").search(asked, 0)[1].scan.reason
 
     assert (reason.endswith(advice), bool(reason)) == (True, bool(advice))
+
+
+def reporting(**fields):
+    return PLAIN + DeviceRecord(created_ms=1, reported={"json": patches.dumps(fields)}).SerializeToString()
+
+
+OLD_FIRMWARE = {"selection": {"where": ["reported/firmware<1.2"]}}
+BY_FIRMWARE = {"selection": {}, "by": ["reported/firmware"]}
+
+
+def test_one_large_report_pushes_no_query_off_the_index():
+    replica = tidy_replica("reported/firmware")
+
+    replica.write(b"scanner", reporting(firmware="1.1", networks=[{"name": '["{'}] * 1000))
+
+    for asked in (OLD_FIRMWARE, BY_FIRMWARE):
+        replica.check(asked)
+        assert replica.search(asked, 0)[1].scan.reason == ""
+
+
+def test_a_long_value_hinders_only_counts_by_its_field_and_only_while_it_lasts():
+    replica = tidy_replica("reported/firmware")
+
+    replica.write(b"garbled", reporting(firmware="0" * 300))
+    replica.check(OLD_FIRMWARE)
+    replica.check(BY_FIRMWARE)
+    assert replica.search(OLD_FIRMWARE, 0)[1].scan.reason == ""
+    assert "more than 256 bytes at reported/firmware" in replica.search(BY_FIRMWARE, 0)[1].scan.reason
+
+    replica.write(b"garbled", reporting(firmware="1.1"))
+    assert replica.search(BY_FIRMWARE, 0)[1].scan.reason == ""
+
+
+def test_a_count_names_the_labels_that_keep_it_off_the_index():
+    replica = tidy_replica("reported/firmware")
+    labels = patches.dumps({f"label-{number}": "a" for number in range(33)})
+    replica.write(b"tagged", PLAIN + DeviceRecord(created_ms=1, labels={"json": labels}).SerializeToString())
+
+    assert "more than 32 labels" in replica.search(BY_FIRMWARE, 0)[1].scan.reason
 
 
 def test_a_row_is_counted_until_it_is_deleted_and_again_when_it_returns():

@@ -18,17 +18,21 @@ class _Counts:
     """The devices that have one field.
 
     Attributes:
-        values: How many have each value. It is None for good once the values were too many or too long.
+        long: How many have a value that is too long to count.
+        values: How many have each other value. It is None for good once the values were too many.
     """
 
-    __slots__ = ("devices", "size_bytes", "values")
+    __slots__ = ("devices", "long", "size_bytes", "values")
 
     def __init__(self) -> None:
-        self.devices = self.size_bytes = 0
+        self.devices = self.long = self.size_bytes = 0
         self.values: dict[str, int] | None = {}
 
     def change(self, text: str, by: int) -> None:
         self.devices += by
+        if len(text) > VALUE_BYTES_MAX:
+            self.long += by
+            return
         if (values := self.values) is None:
             return
         if text in values:
@@ -36,7 +40,7 @@ class _Counts:
             if not values[text]:
                 del values[text]
                 self.size_bytes -= len(text) + _VALUE_OVERHEAD_BYTES
-        elif len(values) < GROUPS_MAX and len(text) <= VALUE_BYTES_MAX:
+        elif len(values) < GROUPS_MAX:
             values[text] = by
             self.size_bytes += len(text) + _VALUE_OVERHEAD_BYTES
         else:
@@ -74,8 +78,12 @@ class Counters:
         """Returns whether every regular document is known to have this label."""
         return (self._fields.get(path) or _Counts()).devices == self.devices - self.irregular
 
+    def long_values(self, path: Path) -> int:
+        """Returns how many regular documents have a value that `values` leaves out for its length."""
+        return (self._fields.get(path) or _Counts()).long
+
     def values(self, path: Path) -> Mapping[str, int] | None:
-        """Returns the number of regular documents for the JSON of each value, if that is known."""
+        """Returns the number of regular documents for the JSON of each short value, if that is known."""
         field = self._fields.get(path)
         if field is None and path[0] == "labels" and len(path) == 2 and len(self._fields) < FIELDS_MAX:
             field = _Counts()

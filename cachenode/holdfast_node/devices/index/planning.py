@@ -14,14 +14,21 @@ from typing import Final
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.conditions import MISSING_KIN, Condition, kin_of
 from holdfast._shared.documents.patches import Path
-from holdfast._shared.documents.search import Search
+from holdfast._shared.documents.search import VALUE_BYTES_MAX, Search
 from holdfast._shared.documents.selection import Selection
 from holdfast._shared.indexed_paths import PATHS_MAX, can_be_indexed, text_of
 from holdfast.v1.device_record_pb2 import DeviceSearch
 
 from holdfast_node.devices.index.counters import Counters
 from holdfast_node.devices.index.shard_index import ShardIndex
-from holdfast_node.devices.index.terms import DELETED_ROW, IRREGULAR, term_of, term_of_mark
+from holdfast_node.devices.index.terms import (
+    DELETED_ROW,
+    IRREGULAR,
+    LABELS_MAX,
+    LONG_KIN,
+    term_of,
+    term_of_mark,
+)
 
 TERMS_MAX: Final = 256
 """The most terms for one condition. Each costs a lookup in every scan."""
@@ -60,7 +67,10 @@ def _kins_for(index: ShardIndex, condition: Condition, *, needs_doubts: bool) ->
         return kins if is_candidate(None) else kins - {MISSING_KIN}
     if (counts := index.counters.values(path)) is None:
         return None
-    return {kin_of(value) for value in map(patches.loads, counts) if is_candidate(value)}
+    kins = {kin_of(value) for value in map(patches.loads, counts) if is_candidate(value)}
+    if index.counters.long_values(path):
+        kins.add(LONG_KIN)
+    return kins
 
 
 def counts_for(index: ShardIndex, search: Search) -> Mapping[str, int] | None:
@@ -80,11 +90,15 @@ def counts_for(index: ShardIndex, search: Search) -> Mapping[str, int] | None:
 def _counts_in(counters: Counters, paths: list[Path]) -> Mapping[str, int] | None:
     if not paths:
         return {"null": counters.devices}
-    return None if counters.irregular else counters.values(paths[0])
+    if counters.irregular or counters.long_values(paths[0]):
+        return None
+    return counters.values(paths[0])
 
 
 def advice_for(index: ShardIndex, search: Search, namespace: str) -> str:
     """Returns why an index that is complete has not narrowed a search, and what would help."""
+    if obstacle := _obstacle_to_counting(index.counters, search):
+        return obstacle
     conditions = search.selection.conditions
     helpful = [each.path for each in conditions] or search.by[: len(search.by) == 1]
     unnamed = [path for path in helpful if can_be_indexed(path) and path not in index.paths]
@@ -97,6 +111,26 @@ def advice_for(index: ShardIndex, search: Search, namespace: str) -> str:
         return f"{wanted} is not indexed. It would have to replace one of the {PATHS_MAX} paths that are"
     options = " ".join(f"--index {shlex.quote(each)}" for each in (*map(text_of, index.paths), wanted))
     return f"{wanted} is not indexed. Run `holdfast namespace set {namespace} {options}`"
+
+
+def _obstacle_to_counting(counters: Counters, search: Search) -> str:
+    """Returns which documents keep the counters from answering a count by one field, if any do."""
+    if search.selection.conditions or not search.selection.is_by_values or len(search.by) != 1:
+        return ""
+    (path,) = search.by
+    if counters.values(path) is None:
+        return ""
+    if counters.long_values(path):
+        return (
+            f"a device has a value of more than {VALUE_BYTES_MAX} bytes at {text_of(path)}, which the index"
+            " cannot count. The count's doubts name it. Shorten that value"
+        )
+    if counters.irregular:
+        return (
+            f"a device has more than {LABELS_MAX} labels, or a damaged document, which the index cannot count."
+            " Remove some of its labels, or delete the damaged document"
+        )
+    return ""
 
 
 def _paths_of(search: Search) -> list[Path]:

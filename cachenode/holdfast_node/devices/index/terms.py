@@ -6,9 +6,11 @@ the same term, so a term only proposes candidates.
 
 from __future__ import annotations
 
+import re
 import zlib
 from collections.abc import Sequence
 from functools import lru_cache
+from itertools import accumulate
 from json.encoder import encode_basestring
 from typing import Final, NamedTuple
 
@@ -26,14 +28,17 @@ from holdfast_node.cache.keyspace.record import HEADER_BYTES
 TERM_BYTES: Final = 3
 LABELS_MAX: Final = 32
 """A document with more labels is irregular, because listing it would hold up the shard."""
-BRACKETS_MAX: Final = 400
-"""So is one with more arrays and objects in an indexed section. It could be too deep to read."""
+DEPTH_MAX: Final = 400
+"""So is one with deeper JSON in an indexed section, which only a raw put can store."""
+LONG_KIN: Final = "\0long"
+"""Values that are too long to count have a second term, with this in place of their `kin_of`."""
 IRREGULAR: Final = b"\x01" * TERM_BYTES
 """The term of documents that are damaged or too large to list. They are candidates of every search."""
 DELETED_ROW: Final = b"\x02" * TERM_BYTES
 """The term of documents whose row is deleted."""
 _PREFIXES: Final = (PLAIN, DEFLATED)
 _TEXT: Final = frozenset([str])
+_ALL_BUT_BRACKETS: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[^][{}"]++', re.DOTALL)
 
 
 def term_of(path: Path, kin: str) -> bytes:
@@ -87,7 +92,7 @@ class Reader:
             return None
         marks = [each.id for each in stored.marks[:]] if stored.marks else []
         is_deleted = rows.is_gone(stored)
-        if self._sections and any(_may_be_deep(getattr(stored, name).json) for name in self._sections):
+        if self._sections and any(_is_too_deep(getattr(stored, name).json) for name in self._sections):
             return Facts(None, marks, [], is_deleted)
         try:
             values = [_json_of(read(stored)) for read in self._readers] if self._readers else []
@@ -111,7 +116,11 @@ class Reader:
 
 
 def terms_of(facts: Facts, fields: set[Field] | None) -> set[bytes]:
-    terms = {IRREGULAR} if fields is None else {each.term for each in fields}
+    terms = {IRREGULAR} if fields is None else set()
+    for field in fields or ():
+        terms.add(field.term)
+        if len(field.text) > VALUE_BYTES_MAX:
+            terms.add(term_of(field.path, LONG_KIN))
     if facts.is_deleted:
         terms.add(DELETED_ROW)
     return terms
@@ -121,8 +130,12 @@ def terms_of_marks(facts: Facts | None) -> set[bytes]:
     return set() if facts is None else set(map(term_of_mark, facts.marks))
 
 
-def _may_be_deep(text: str) -> bool:
-    return len(text) > BRACKETS_MAX and text.count("[") + text.count("{") > BRACKETS_MAX
+def _is_too_deep(text: str) -> bool:
+    if len(text) <= DEPTH_MAX or text.count("[") + text.count("{") <= DEPTH_MAX:
+        return False
+    brackets = _ALL_BUT_BRACKETS.sub("", text)
+    depths = accumulate(1 if bracket in "[{" else -1 for bracket in brackets)
+    return max(depths, default=0) > DEPTH_MAX
 
 
 def _json_of(value: object) -> str:
