@@ -216,8 +216,15 @@ def test_empty_nodes_never_take_the_place_of_a_cluster(tmp_path, caplog, monkeyp
         return json.loads(ended.stdout) if ended.exit_code == 0 else ended.output
 
     async def scenario() -> None:
-        for host in range(3):
-            hosts.start(host)
+        hosts.start(0)
+        hosts.start(1)
+        await hosts.waiting(0)
+        await hosts.waiting(1)
+        refusal = await init("--wait", "1ms")
+        assert f"2 of 3 hosts are ready, and all must be: {hosts.seeds[2]} " in refusal
+        assert "no endpoint answers" not in refusal
+
+        hosts.start(2)
         founded = await init("--endpoints", f"unix:{hosts.data(0)}/admin.sock", "--tls-ca", hosts.admin.ca)
         assert founded == {"cluster_id": "test", "founded": True, "rights": True}
         assert await init() == {**founded, "founded": False}

@@ -7,11 +7,12 @@ data, so the context remembers how far this command has come.
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
+from holdfast._admin import failures as admin_failures
 from holdfast._shared import retry
 from holdfast._shared.hosts import HostRule, host_of, peer_address
 from holdfast.errors import HoldfastError, Reason
@@ -159,8 +160,11 @@ class _Bootstrap:
         failures = [answer for answer in answers if isinstance(answer, BaseException)]
         if any(map(_has_data, failures)):
             return ""
+        for failure in failures:
+            if not _is_transient(failure):
+                raise failure
         if failures:
-            raise next((each for each in failures if not _is_transient(each)), failures[0])
+            return _silent_hosts(dict(zip(admin.endpoints, answers, strict=True)))
         if self._state not in ("", "begun") and not self._again:
             raise CommandError(
                 f"all hosts are empty, but the cluster of context {self._context} existed before: mount"
@@ -195,6 +199,17 @@ class _Bootstrap:
             if len(addresses) < REPLICAS or len(rule.counts(addresses)) < hosts or rule.excess(addresses):
                 return "the replicas are not on all hosts yet"
         return ""
+
+
+def _silent_hosts(answers: Mapping[str, object]) -> str:
+    """Describes the endpoints whose answer to InitCluster is an error."""
+    reasons = [
+        f"{address} {admin_failures.why_unanswered(answer)}"
+        for address, answer in answers.items()
+        if isinstance(answer, HoldfastError)
+    ]
+    ready = len(answers) - len(reasons)
+    return f"{ready} of {len(answers)} hosts are ready, and all must be: {'; '.join(reasons)}"
 
 
 def _missing_nodes(seeds: Sequence[str], nodes: Sequence[pb.Node]) -> str:

@@ -318,7 +318,7 @@ class Connection(Admin):
         replica. Use it with `contextlib.aclosing`, which ends the call.
         """
         address = self.endpoints[0]
-        failures = Failures()
+        failures = Failures(is_for_one_node=self._is_for_one_node)
         try:
             link = await self._connect(address, self.silence_s)
         except TransportError as failure:
@@ -406,7 +406,8 @@ class Connection(Admin):
     async def _send_query(
         self, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> Response:
-        failures, attempt = Failures(), partial(self._attempt, method, request, timeout_s)
+        failures = Failures(is_for_one_node=self._is_for_one_node)
+        attempt = partial(self._attempt, method, request, timeout_s)
         success = await self._first(
             list(self.endpoints), partial(attempt, self._headers()), failures, timeout_s
         )
@@ -421,7 +422,7 @@ class Connection(Admin):
     async def _send_once(
         self, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> Response:
-        failures = Failures()
+        failures = Failures(is_for_one_node=self._is_for_one_node)
         is_upgrade = method in _UPGRADE_METHODS
 
         async def connect(address: str) -> Link:

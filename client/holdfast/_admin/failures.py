@@ -41,7 +41,9 @@ class UnsupportedError(UnansweredError, MethodNotSupportedError):
 class Failures:
     """Collects the reasons why the endpoints did not answer a request."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_for_one_node: bool = False) -> None:
+        """A request `is_for_one_node` if only that node was asked, so that its silence says nothing of others."""
+        self._is_for_one_node = is_for_one_node
         self._refused: HoldfastError | None = None
         self.below_floor: HoldfastError | None = None
         self.lacking_method: list[str] = []
@@ -89,6 +91,8 @@ class Failures:
         error: UnansweredError
         if self._with_tls_error.issuperset(self._silent):
             error = HandshakeError(Reason.INVALID, sentences[0], field="tls")
+        elif self._is_for_one_node:
+            error = UnreachableError(Reason.STOPPED, "; ".join(sentences))
         else:
             message = f"no endpoint answers: {'; '.join(sentences)}. Is the cluster running?"
             error = UnreachableError(Reason.STOPPED, message)
