@@ -1,6 +1,6 @@
 """Server reflection: tools like grpcurl and `buf curl` ask a node for its services and messages.
 
-The protocol exists as grpc.reflection.v1 and, older, as v1alpha, with the same messages. Tools ask for either.
+The protocol exists as grpc.reflection.v1 and, older, as v1alpha, with the same messages.
 gRPC's own servicer is not used: it finds no methods or fields, and its descriptors have no comments.
 """
 

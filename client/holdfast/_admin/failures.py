@@ -42,7 +42,7 @@ class Failures:
     """Collects the reasons why the endpoints did not answer a request."""
 
     def __init__(self, *, is_for_one_node: bool = False) -> None:
-        """A request `is_for_one_node` if only that node was asked, so that its silence says nothing of others."""
+        """With `is_for_one_node`, the error blames only that node, because no other was asked."""
         self._is_for_one_node = is_for_one_node
         self._refused: HoldfastError | None = None
         self.below_floor: HoldfastError | None = None

@@ -127,8 +127,8 @@ def _obstacle_to_counting(counters: Counters, search: Search) -> str:
         )
     if counters.irregular:
         return (
-            f"a device has more than {LABELS_MAX} labels, or a damaged document, which the index cannot count."
-            " Remove some of its labels, or delete the damaged document"
+            f"a device has more than {LABELS_MAX} labels, or a damaged document, which the index cannot"
+            " count. Remove some of its labels, or delete the damaged document"
         )
     return ""
 

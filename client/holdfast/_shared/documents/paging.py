@@ -33,10 +33,8 @@ def places_of(store: Store, request: Paged) -> KeyRange:
     if request.page and _needs_checksum(store, request):
         shard_starts = {places.start for places in store.ranges_of("")}
         if request.page not in shard_starts:
-            raise invalid(
-                "page",
-                f"is not the `next` of a page in namespace {store.namespace}. Leave it out for the first page",
-            )
+            problem = f"is not the `next` of a page in namespace {store.namespace}"
+            raise invalid("page", f"{problem}. Leave it out for the first page")
     return KeyRange(request.page, request.until)
 
 
