@@ -19,7 +19,7 @@ INSTRUMENTED = ["holdfast", "holdfast_raft", "holdfast_node", "h11"]
 NARROWED = {
     "client_bytes": r"holdfast_node.network|holdfast._shared.network.direct",
     "grpc_calls": r"holdfast_node.(network|rpc.handlers|requests.call)",
-    "other_services": r"grpc_reflection|holdfast_node.(rpc.interceptors|monitoring.health)",
+    "other_services": r"holdfast_node.(rpc.(reflection|descriptors|interceptors)|monitoring.health)",
     "peer_stream": r"holdfast_raft.transport.(stream|tls)|holdfast._shared.network.failures",
     "placement_requests": r"holdfast_node.(placement|rpc.placement.(admin|convert)|config.addresses)",
     "prefix_watches": r"holdfast_node.(rpc.(prefix|watch)|requests.watch_link|shard.watch)",
