@@ -26,6 +26,7 @@ FEATURES: Final = {
         "a put cannot destroy a device's document, and a rollout for all devices needs `all_devices`",
         "groups are rules of their namespace, and standing rollouts become groups",
         "a full namespace has a reserve for devices, and a rollout can excuse a silent device",
+        "a merge moves its shards to the same nodes first, and waits for other plans",
         "a condition can compare two fields, and an idle sync writes no document",
     ),
 }

@@ -44,8 +44,8 @@ _METHODS = {
     for method in service.methods
 }
 _VIEW_VERBS = ("Get", "List", "Explain", "WhoAmI", "Count", "Find")
-# These need the name of one key, device, rollout or plan.
-_LOOK_UPS = ("Get", "GetMany", "GetPlan")
+# These need the name of one key, device, rollout, plan or shard.
+_LOOK_UPS = ("Get", "GetMany", "GetPlan", "GetSuccessors")
 
 
 class Years:

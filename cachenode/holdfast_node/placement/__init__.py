@@ -19,7 +19,7 @@ A plan ends its source groups and starts target groups with new ids. Its phases:
 
 - Split: one source, two targets on the same nodes. Nothing is copied.
 - Merge: two sources on the same nodes, one target. The sources are sealed in the order of their ids, and the
-  Seal of the last one decides.
+  Seal of the last one decides. An operator's merge that cannot start yet is queued (queued_merges.py).
 - Move: one source, one target on other nodes. A copy becomes a target replica when it has followed the log up
   to the Seal.
 - Move of the placement group: as any move, except that its Seal changes the map and enters RETIRE

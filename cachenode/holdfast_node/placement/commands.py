@@ -174,6 +174,15 @@ class StartPlan(NamedTuple):
     by_hand: bool = False
 
 
+class QueueMerge(NamedTuple):
+    """Stores an operator's merge of two neighbours that cannot start yet (queued_merges.py)."""
+
+    group: int
+    other: int
+    reason: str
+    when_ms: int
+
+
 class Advance(NamedTuple):
     """A command that moves a plan to `to_phase`, and is ignored unless the plan is in `from_phase`."""
 
@@ -203,7 +212,7 @@ class SetPlanning(NamedTuple):
 Command = (
     Bootstrap | JoinNode | AddNode | SetNode | RemoveNode | CreateNamespace | SetNamespace | DeleteNamespace
     | StartPlan | Advance | CancelPlan | SetPlanning | Seal | Abort | RaiseLevel | ChangeAccess
-    | EditGroups | SetGroups
+    | EditGroups | SetGroups | QueueMerge
 )  # fmt: skip
 
 # Numbers are never reused.
@@ -226,6 +235,7 @@ _KINDS: dict[Any, tuple[int, Any]] = {
     ChangeAccess: (16, pb.PlacementChangeAccess),
     EditGroups: (17, pb.PlacementEditGroups),
     SetGroups: (18, pb.PlacementSetGroups),
+    QueueMerge: (19, pb.PlacementQueueMerge),
 }
 
 
@@ -259,7 +269,7 @@ def _version_of(command: Command) -> int:
 
 
 def level_needed(command: Command) -> int:
-    """Returns the feature level that a namespace command needs. Older releases would stop at its entry."""
+    """Returns the feature level that a command needs. Older releases would stop at its entry."""
     if isinstance(command, CreateNamespace):
         space = command.namespace
         return max(
@@ -274,7 +284,7 @@ def level_needed(command: Command) -> int:
             feature_levels.QUEUES_LEVEL if space.consumers else 0,
             feature_levels.ACCESS_LEVEL if command.replace else 0,
         )
-    if isinstance(command, EditGroups | SetGroups):
+    if isinstance(command, EditGroups | SetGroups | QueueMerge):
         return feature_levels.SAFE_DEFAULTS_LEVEL
     if not isinstance(command, SetNamespace):
         return 0

@@ -12,7 +12,7 @@ Changes are made by state.py and the modules that it calls.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from holdfast._shared.documents.groups import NO_GROUPS, Groups
@@ -35,7 +35,7 @@ from holdfast_node.placement.cluster import (
     Refusal,
     StoredShard,
 )
-from holdfast_node.placement.plan import Phase, Plan, Source
+from holdfast_node.placement.plan import Kind, Phase, Plan, Source
 
 ENDED_MAX = 500
 """The number of ended plans to keep. The oldest are dropped first."""
@@ -76,6 +76,7 @@ class Content:
         groups: The groups of devices, by namespace. An edit does not change the epoch.
         groups_revision: The latest revision that the groups of any namespace were given.
         plans: The open plans, by id.
+        queued_merges: The merges that wait for other plans, by id. They are not in `plans`.
         ended: The ended plans by id, in the order in which they ended.
         by_hand: The ids of the open plans that an operator requested.
         placement: The placement group itself. It is not in `shards`, because it holds no keys.
@@ -97,6 +98,7 @@ class Content:
         self.groups: dict[str, Groups] = {}
         self.groups_revision = 0
         self.plans: dict[int, Plan] = {}
+        self.queued_merges: dict[int, Plan] = {}
         self.ended: dict[int, Plan] = {}
         self.by_hand: set[int] = set()
         self.planning = Planning()
@@ -213,8 +215,19 @@ class Content:
     # ---- plans -----------------------------------------------------------------------------------------
 
     def plan(self, plan: int) -> Plan | None:
-        """Returns the open or ended plan with this id, or None."""
-        return self.plans.get(plan) or self.ended.get(plan)
+        """Returns the open, queued or ended plan with this id, or None."""
+        return self.plans.get(plan) or self.queued_merges.get(plan) or self.ended.get(plan)
+
+    def add_ended(self, plan: Plan) -> None:
+        """Stores a plan that has ended, and drops the oldest one if there are too many."""
+        self.ended[plan.id] = plan
+        while len(self.ended) > ENDED_MAX:
+            del self.ended[next(iter(self.ended))]
+
+    def merge_of(self, groups: Collection[int]) -> Plan | None:
+        """Returns the open plan that merges exactly these shards, or None."""
+        merges = (plan for plan in self.plans.values() if plan.kind is Kind.MERGE)
+        return next((plan for plan in merges if set(plan.source_groups) == set(groups)), None)
 
     def plan_over(self, group: int) -> Plan | None:
         """Returns the open plan that ends the group, or else the open plan that created it."""

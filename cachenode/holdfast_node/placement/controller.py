@@ -50,8 +50,8 @@ from holdfast_node.placement.node_messages import (
 )
 from holdfast_node.placement.plan import Kind, Phase, Plan, Source
 from holdfast_node.placement.plan_steps import ReportedCopy, ReportedReplica, ReportedStatus
-from holdfast_node.placement.policies.planner import PlanningRound, propose, propose_in_steps
-from holdfast_node.placement.policies.reported_loads import DOWN_AFTER, NO_MEMORY, Loads, NodeLoad, ShardLoad
+from holdfast_node.placement.policies.planner import NO_ROUND, PlanningRound, propose, propose_in_steps
+from holdfast_node.placement.policies.reported_loads import DOWN_AFTER, Loads, NodeLoad, ShardLoad
 from holdfast_node.placement.policies.shares import slices_for
 from holdfast_node.placement.replica import PlacementReplica
 from holdfast_node.run_in_slices import run_in_slices
@@ -95,7 +95,7 @@ class PlacementController:
         last_reports: The latest report of each node.
         led_since: When the current leadership began, or None if this replica does not lead.
         progress: What each open plan is waiting for, as text for the operator.
-        memory: What the planner remembers from its last round during this leadership.
+        last_round: The planner's last round during this leadership.
     """
 
     def __init__(
@@ -125,7 +125,7 @@ class PlacementController:
         self._successor: PlacementController | None = None
         self.led_since: float | None = None
         self.progress: dict[int, str] = {}
-        self.memory = NO_MEMORY
+        self.last_round = NO_ROUND
         self._ordered: dict[tuple[int, type[Order], Order], float] = {}
         self._metadata_sent: dict[int, tuple[int, float]] = {}
         self._group_spreading = GroupSpreading(send)
@@ -214,7 +214,7 @@ class PlacementController:
             self._recording.clear()
             self._merge_sealed_since.clear()
             self.progress.clear()
-            self.memory = NO_MEMORY
+            self.last_round = NO_ROUND
             return
         if self.led_since is None:
             self.led_since = now
@@ -339,14 +339,14 @@ class PlacementController:
         try:
             applied, situation = self.replica.group.applied_index, self._situation(self._clock.monotonic())
             when_ms, loads = self._clock.wall_ms(), self.loads()
-            steps = propose_in_steps(self.replica.state, loads, when_ms, self.memory)
+            steps = propose_in_steps(self.replica.state, loads, when_ms, self.last_round.memory)
             while (planned := next(steps)) is None:
                 yield
                 if not self.leads:
                     return
                 if self.replica.group.applied_index != applied:
                     when_ms, loads = self._clock.wall_ms(), self.loads()
-                    planned = propose(self.replica.state, loads, when_ms, self.memory)
+                    planned = propose(self.replica.state, loads, when_ms, self.last_round.memory)
                     break
             self._follow_policies(planned, loads, when_ms, situation)
         finally:
@@ -355,7 +355,7 @@ class PlacementController:
     def _follow_policies(self, planned: PlanningRound, loads: Loads, when_ms: int, situation: object) -> None:
         """Carries out a planning round's proposals. `situation` dates from the start of the round."""
         now = self._clock.monotonic()
-        self.memory = planned.memory
+        self.last_round = planned
         has_work = planned.proposals or planned.cancels or planned.memory.trials or self.replica.state.plans
         if not (has_work or any(shard.ops_per_s for shard in loads.shards.values())):
             self._idle = situation

@@ -88,6 +88,8 @@ def _parts(content: Content) -> Iterator[pb.PlacementChunk]:
     )
     plans = [*content.ended.values(), *(content.plans[i] for i in sorted(content.plans))]
     yield from _chunked("plans", (write(pb.PlacementPlan, p, by_hand=p.id in content.by_hand) for p in plans))
+    queued = (write(pb.PlacementPlan, content.queued_merges[i]) for i in sorted(content.queued_merges))
+    yield from _chunked("queued_merges", queued)
     rows = sorted(content.access.rows.items())
     yield from _chunked("access", (pb.PlacementAccessRow(key=key, value=value) for key, value in rows))
     for name in sorted(content.groups):
@@ -196,6 +198,7 @@ class Builder:
             (content.plans if plan.is_open else content.ended)[plan.id] = plan
             if m.by_hand:
                 content.by_hand.add(plan.id)
+        content.queued_merges.update((m.id, read(Plan, m)) for m in rows.queued_merges)
         self._rows += _count(rows)
 
     def _read_tail(self, tail: pb.PlacementTail) -> None:

@@ -298,7 +298,8 @@ def consumers_refusal(namespace: Namespace) -> Refusal | None:
 
 def _remove(content: Content, name: str) -> Result:
     namespace, shards = content.namespaces[name], content.shards_of(name)
-    plans = [plan.id for plan in content.plans.values() if plan.namespace == name]
+    unfinished = (*content.queued_merges.values(), *content.plans.values())
+    plans = [plan.id for plan in unfinished if plan.namespace == name]
     if plans:
         return Refusal(
             Reason.BUSY,

@@ -13,6 +13,9 @@ from typing import NamedTuple
 
 from holdfast_node.cache.seal import Target
 
+BY_ADMIN = "requested by an administrator"
+"""How the reason of an operator's plan begins. Stored plans are recognised by it, so do not reword it."""
+
 
 class Kind(IntEnum):
     """The kind of a plan, numbered as in placement.proto. SPLIT and MERGE keep the same nodes."""
@@ -75,6 +78,10 @@ class Plan(NamedTuple):
     def is_open(self) -> bool:
         """Whether the plan still has steps to take."""
         return self.phase in OPEN
+
+    @property
+    def source_groups(self) -> tuple[int, ...]:
+        return tuple(source.group for source in self.sources)
 
     @property
     def decider(self) -> Source:

@@ -18,12 +18,13 @@ from holdfast.errors import Reason
 
 from holdfast_node.cache.seal import Target
 from holdfast_node.config import SHARDS_MAX
+from holdfast_node.placement import queued_merges
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Refusal, StoredShard, ids
-from holdfast_node.placement.commands import Advance, CancelPlan, StartPlan
+from holdfast_node.placement.commands import Advance, CancelPlan, QueueMerge, StartPlan
 from holdfast_node.placement.content import ENDED_MAX, Answer, Content, Result
 from holdfast_node.placement.namespaces import REPLICAS_MAX, tiling_refusal
 from holdfast_node.placement.nodes import unknown_node
-from holdfast_node.placement.plan import Kind, Phase, Plan, Shape
+from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape
 
 REASON_CHARACTERS_MAX = 500
 
@@ -57,6 +58,26 @@ def start(content: Content, c: StartPlan) -> Result:
     if c.by_hand:
         content.by_hand.add(plan.id)
     return Answer(content.epoch, f"plan {plan.id} has started", plan=plan)
+
+
+def queue_merge(content: Content, c: QueueMerge) -> Result:
+    """Stores a merge of two neighbours, which may be on different nodes or in other plans."""
+    for field, group in (("group", c.group), ("other", c.other)):
+        over = content.plan_over(group)
+        is_splitting = over is not None and over.kind is Kind.SPLIT and group in over.source_groups
+        if is_splitting or group not in content.shards:
+            refusal = source_refusal(content, group, Kind.MERGE, field)
+            assert refusal is not None, "it is no shard, or in an open plan"
+            return refusal
+    shards = content.shards[c.group], content.shards[c.other]
+    left, right = sorted(shards, key=lambda shard: (shard.namespace, shard.start))
+    if refusal := _neighbours_refusal(left, right) or queued_merges.limit_refusal(content):
+        return refusal
+    shape = Shape(Kind.MERGE, (c.group, c.other), (Part(left.start, right.end, ()),), content.epoch)
+    plan = as_plan(content, shape, content.next_plan, reason=c.reason, when_ms=c.when_ms)
+    content.next_plan += 1
+    content.queued_merges[plan.id] = plan
+    return Answer(content.epoch, f"plan {plan.id} is queued", plan=plan)
 
 
 def as_plan(
@@ -177,13 +198,9 @@ def _targets_refusal(content: Content, shape: Shape) -> Refusal | None:
 
 
 def merge_refusal(left: StoredShard, right: StoredShard) -> Refusal | None:
-    """Returns why two shards cannot be merged, or None if they can."""
-    if left.namespace != right.namespace or not left.end or left.end != right.start:
-        return Refusal(
-            Reason.INVALID,
-            f"shards {left.group} and {right.group} are not neighbours: {_where(left)} and {_where(right)}",
-            "other",
-        )
+    """Returns why one plan cannot merge two shards, or None if it can."""
+    if refusal := _neighbours_refusal(left, right):
+        return refusal
     if set(left.replicas) != set(right.replicas):
         return Refusal(
             Reason.INVALID,
@@ -193,6 +210,16 @@ def merge_refusal(left: StoredShard, right: StoredShard) -> Refusal | None:
             "other",
         )
     return None
+
+
+def _neighbours_refusal(left: StoredShard, right: StoredShard) -> Refusal | None:
+    if left.namespace == right.namespace and left.end and left.end == right.start:
+        return None
+    return Refusal(
+        Reason.INVALID,
+        f"shards {left.group} and {right.group} are not neighbours: {_where(left)} and {_where(right)}",
+        "other",
+    )
 
 
 def _where(shard: StoredShard) -> str:
@@ -269,7 +296,7 @@ def advance(content: Content, c: Advance) -> Result:
     plan = content.plan(c.plan)
     if plan is None:
         return unknown_plan(content, c.plan)
-    if plan.phase is not c.from_phase:
+    if plan.phase is not c.from_phase or plan.id in content.queued_merges:
         explanation = f"plan {plan.id} is in {plan.phase.name}"
         return Answer(content.epoch, explanation, changed=False, plan=plan)
     if c.to_phase not in _MAY_FOLLOW.get(c.from_phase, ()):
@@ -315,6 +342,7 @@ def update_map(content: Content, plan: Plan, when_ms: int) -> None:
             split_ms=_split_ms(plan, sources, when_ms),
             kept=sources[0].kept if target.start == sources[0].start else plan.id in content.by_hand,
         )
+    queued_merges.follow_map(content, plan, when_ms)
 
 
 def _split_ms(plan: Plan, sources: Sequence[StoredShard], when_ms: int) -> int:
@@ -324,9 +352,8 @@ def _split_ms(plan: Plan, sources: Sequence[StoredShard], when_ms: int) -> int:
 def _end(content: Content, plan: Plan) -> None:
     del content.plans[plan.id]
     content.by_hand.discard(plan.id)
-    content.ended[plan.id] = plan
-    while len(content.ended) > ENDED_MAX:
-        del content.ended[next(iter(content.ended))]
+    content.add_ended(plan)
+    queued_merges.end_with(content, plan)
 
 
 def cancel(content: Content, c: CancelPlan) -> Result:
@@ -334,6 +361,8 @@ def cancel(content: Content, c: CancelPlan) -> Result:
     plan = content.plan(c.plan)
     if plan is None:
         return unknown_plan(content, c.plan)
+    if plan.id in content.queued_merges:
+        return _cancel_queued(content, plan, c)
     if plan.phase is Phase.CANCELLING:
         explanation = f"plan {plan.id} is already being cancelled"
         return Answer(content.epoch, explanation, changed=False, plan=plan)
@@ -342,6 +371,16 @@ def cancel(content: Content, c: CancelPlan) -> Result:
     why = c.why or _REQUESTED
     step = Advance(plan.id, plan.phase, Phase.CANCELLING, c.when_ms, why)
     return advance(content, step)
+
+
+def _cancel_queued(content: Content, queued: Plan, c: CancelPlan) -> Result:
+    """Cancels a queued merge. If a plan is carrying it out, that plan decides how both end."""
+    if running := content.merge_of(queued.source_groups):
+        result = cancel(content, c._replace(plan=running.id))
+        return result if isinstance(result, Refusal) else result._replace(plan=queued)
+    plan = queued_merges.cancel(content, queued, (c.why or _REQUESTED)[:REASON_CHARACTERS_MAX], c.when_ms)
+    # The planner may just have proposed the merge. A new epoch makes that proposal fail.
+    return Answer(content.step_epoch(), f"plan {plan.id} is in {plan.phase.name}", plan=plan)
 
 
 _WHY_NOT = {

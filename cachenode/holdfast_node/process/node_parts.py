@@ -540,8 +540,10 @@ class NodeParts:
         recovery = RecoveryService(self._core, self._survivor, self._directory, self._forwarder)
         sources = context, self._core, placement, self._forwarder, devices.store, self._survivor
         gatherer = Gatherer(*sources)
-        events = EventsService(context, self._core, self._forwarder, self._event_store)
         admin = placement.admin.handlers()
+        events = EventsService(
+            context, self._core, self._forwarder, self._event_store, admin["GetSuccessors"]
+        )
         jobs = JobGuards(context, self._core, devices.store, admin["ListNamespaces"])
         tables = TablesService(context, self._core, leader, devices)
         context.range_guards += check_range, tables.notice_deletion

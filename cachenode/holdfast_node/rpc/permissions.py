@@ -53,6 +53,7 @@ DATA: Final = frozenset(
 _FOR_ANY_USER: Final = frozenset((
     "Access/WhoAmI", "Cache/History", "Placement/GetMap", "Placement/WatchMap", "Placement/ListNamespaces",
     "Cluster/GetStatus", "Cluster/ListJobs", "Cluster/ListEvents", "Cluster/ListSamples", "Cache/GetTime",
+    "Placement/GetSuccessors",
 ))  # fmt: skip
 _FOR_MONITORS: Final = frozenset((
     "Placement/ListNodes", "Placement/ListReplicas", "Placement/ListPlans", "Placement/GetPlan",

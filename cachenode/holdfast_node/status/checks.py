@@ -139,39 +139,11 @@ def _indispensable(hosts: HostRule, running: Collection[int], replicas: int) -> 
 
 
 def drain_problems(overview: Overview) -> Iterable[Problem]:
-    """Reports draining nodes with replicas that no other node can take.
-
-    `plan_problems` reports slow moves.
-    """
-    draining = [node.id for node in overview.nodes if node.draining]
-    if not draining:
-        return
-    hosts = _host_rule(overview.nodes, overview.groups)
-    takers = [
-        node.id
-        for node in overview.nodes
-        if problems.takes_replicas(node) and not node.memory_full and node.disk not in ("full", "fault")
-    ]
-    unmovable = [
-        shard
-        for shard in overview.groups
-        if not set(draining).isdisjoint(_nodes_of(shard)) and not _can_leave(hosts, shard, draining, takers)
-    ]
-    for node in draining:
-        if stuck := [shard for shard in unmovable if node in _nodes_of(shard)]:
-            what = f"no other node can take its replica of {_named(stuck)}"
-            holders = _nodes_of(stuck[0])
-            if len(set(takers) - set(holders)) >= len(set(draining) & set(holders)):
-                what += " without giving one host the majority"
-            yield Problem("drain-stuck", f"node {node} is being drained, but {what}", node)
-
-
-def _can_leave(hosts: HostRule, shard: Shard, draining: Collection[int], takers: Sequence[int]) -> bool:
-    holders = _nodes_of(shard)
-    if hosts.filled([node for node in holders if node not in draining], takers, len(holders), holders):
-        return True
-    # The placement group gives up its fourth and fifth replica.
-    return not shard.namespace and hosts.filled((), takers, REPLICAS_DEFAULT, holders) is not None
+    """Reports draining nodes for whose replicas the planner has met a lasting obstacle."""
+    for node in overview.nodes:
+        lasting = [obstacle.text for obstacle in node.obstacles if obstacle.is_lasting]
+        if node.draining and lasting:
+            yield Problem("drain-stuck", f"the drain of node {node.id} is held up: {lasting[0]}", node.id)
 
 
 def _keeps_replicas(node: pb.Node) -> bool:

@@ -7,7 +7,7 @@ The entries in the log of the placement group, each in this container:
 
 kind 1 Bootstrap, 2 JoinNode, 3 AddNode, 4 SetNode, 5 RemoveNode, 6 CreateNamespace, 7 SetNamespace,
 8 DeleteNamespace, 9 StartPlan, 10 Advance, 11 CancelPlan, 12 SetPlanning, 13 Seal, 14 Abort, 15 RaiseLevel,
-16 ChangeAccess, 17 EditGroups (level 9), 18 SetGroups (level 9).
+16 ChangeAccess, 17 EditGroups (level 9), 18 SetGroups (level 9), 19 QueueMerge (level 9).
 The payload is the message below. The version is 1 + the feature level of the newest field in
 use, for kinds of level 0. Any change of a
 message's meaning, also a new field, needs a feature level and a new version of the container: a replica that
@@ -941,6 +941,37 @@ class PlacementStartPlan(_message.Message):
 Global___PlacementStartPlan: _TypeAlias = PlacementStartPlan  # noqa: Y015
 
 @_typing.final
+class PlacementQueueMerge(_message.Message):
+    """Level 9. Stores a merge that cannot start yet."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    OTHER_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    WHEN_MS_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    """The two neighbours, in any order."""
+    other: _builtins.int
+    reason: _builtins.str
+    when_ms: _builtins.int
+    def __init__(
+        self,
+        *,
+        group: _builtins.int = ...,
+        other: _builtins.int = ...,
+        reason: _builtins.str = ...,
+        when_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "other", b"other", "reason", b"reason", "when_ms", b"when_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PlacementQueueMerge: _TypeAlias = PlacementQueueMerge  # noqa: Y015
+
+@_typing.final
 class PlacementAdvance(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1186,6 +1217,7 @@ class PlacementRows(_message.Message):
     PLANS_FIELD_NUMBER: _builtins.int
     ACCESS_FIELD_NUMBER: _builtins.int
     GROUPS_FIELD_NUMBER: _builtins.int
+    QUEUED_MERGES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementNode]: ...
     @_builtins.property
@@ -1200,6 +1232,10 @@ class PlacementRows(_message.Message):
     def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementGroups]:
         """Level 9."""
 
+    @_builtins.property
+    def queued_merges(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementPlan]:
+        """Level 9."""
+
     def __init__(
         self,
         *,
@@ -1209,10 +1245,11 @@ class PlacementRows(_message.Message):
         plans: _abc.Iterable[Global___PlacementPlan] | None = ...,
         access: _abc.Iterable[Global___PlacementAccessRow] | None = ...,
         groups: _abc.Iterable[Global___PlacementGroups] | None = ...,
+        queued_merges: _abc.Iterable[Global___PlacementPlan] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "groups", b"groups", "namespaces", b"namespaces", "nodes", b"nodes", "plans", b"plans", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "groups", b"groups", "namespaces", b"namespaces", "nodes", b"nodes", "plans", b"plans", "queued_merges", b"queued_merges", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

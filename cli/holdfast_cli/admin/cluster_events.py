@@ -34,6 +34,9 @@ $ holdfast cluster events
 # List the events of the nodes on one host
 $ holdfast cluster events --node cache-3
 
+# List what became of shard 5
+$ holdfast cluster events --shard 5
+
 # List all crashes of the last day, with all fields
 $ holdfast cluster events --kind node-crashed --since 1d -o json
 """
@@ -76,6 +79,12 @@ async def _list_host_events(admin: Connection, request: ListEventsRequest) -> Li
 @click.option(
     "--node", type=NodeOrHost(_ID_MAX), help="Only events about this node, or about the nodes of this host."
 )
+@click.option(
+    "--shard",
+    type=click.IntRange(1, 2**64 - 1),
+    metavar="ID",
+    help="Only events about this shard and its successors. Needs a quorum.",
+)
 @click.option("-n", "--namespace", help="Only events about this namespace.")
 @click.option(
     "--kind", "kinds", multiple=True, help="Only events of this kind, such as node-crashed. May be repeated."
@@ -88,6 +97,7 @@ def events(
     options: Options,
     since: int | None,
     node: int | str | None,
+    shard: int | None,
     namespace: str | None,
     kinds: tuple[str, ...],
     limit: int,
@@ -103,7 +113,7 @@ def events(
     """
     request = cluster_pb2.ListEventsRequest(
         limit=limit, namespace=one_line(namespace or ""), kinds=map(one_line, kinds),
-        within_ms=0 if since is None else min(max(1, since), _MS_MAX),
+        within_ms=0 if since is None else min(max(1, since), _MS_MAX), group=shard or 0,
     )  # fmt: skip
     if isinstance(node, str):
         request.host = node

@@ -171,6 +171,7 @@ def show(options: Options, node: int | str) -> None:
         f"node {node} at {listed_node.address}: {state_text(listed_node)}, pid {pid}, {offset}",
         _scheduling_text(listed_node),
         f"uptime {uptime_text(listed_node) or 'unknown'}, restarts {restarts_text(listed_node) or 'unknown'}",
+        *(obstacle.text for obstacle in listed_node.obstacles),
     )
     states = _replicas_on(overview, node)
 

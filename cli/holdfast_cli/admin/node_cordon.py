@@ -236,7 +236,7 @@ async def _wait_until_back(admin: Connection, node: int | str) -> None:
         own = {node} if isinstance(node, int) else {each.id for each in hosts.named(node, overview.nodes)}
         missing = list(readiness.missing(overview, own))
         text = first_few(missing, "; ") or "ready"
-        return Step(len(own) - len(missing), len(own), text, not missing, advice if missing else "")
+        return Step(len(own) - len(missing), len(own), text, not missing, [advice] if missing else [])
 
     await wait_until_done(read, lambda step: step, f"node {node}" if isinstance(node, int) else node)
 

@@ -17,7 +17,7 @@ from holdfast_cli.admin.waiting import Step, wait_option, wait_until_done
 from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, cluster_options, dry_run_option
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.lazy import survey
+from holdfast_cli.lazy import polling, survey
 from holdfast_cli.output import count_text, print_change, print_notes, warn
 
 if TYPE_CHECKING:
@@ -96,10 +96,11 @@ def wait_until_drained(options: Options, node: int | str, draining: Collection[N
         nonlocal most
         most = max(most, state.replicas)
         text = f"{state.replicas} of {most} replicas left" if most else "no replicas left"
-        if state.plans and not state.replicas:
+        if state.plans and not state.replicas and not any(each.obstacles for each in state.nodes):
             text = f"waiting for plan {state.plans[0]} to end"
         is_drained = not (state.replicas or state.plans)
-        return Step(most - state.replicas, most, text, is_drained or not state.is_draining)
+        step = Step(most - state.replicas, most, text, is_drained or not state.is_draining)
+        return step.with_obstacles(state.nodes)
 
     state = call_admin(
         options,
@@ -127,7 +128,8 @@ def drain(options: Options, node: int | str, wait: bool, dry_run: bool) -> None:
     A draining node gets no new replicas. `holdfast node uncordon` cancels the drain.
 
     With --wait, the command returns when the node can be removed: it has no replicas, and no plan uses it any
-    more. The progress also counts its replica of the placement group, if it has one.
+    more. The progress also counts its replica of the placement group, if it has one. It shows what the planner
+    waits for, and what you can do about it.
     """
     if isinstance(node, str):
         _drain_host(options, node, wait=wait, dry_run=dry_run)
@@ -176,17 +178,18 @@ async def _start_draining(admin: Connection, name: str, *, dry_run: bool) -> tup
         request = pb.SetNodeRequest(node=node.id, cordon_ms=CORDON_MS, force=True, dry_run=dry_run)
         return admin.set_node(request)
 
-    warnings = _host_warnings(nodes, own)
-
-    async def start(node: Node) -> Any:
+    def start(node: Node) -> Awaitable[Any]:
         cordon_ms = 0 if node in serving else None  # the operator's own cordon stays
         request = pb.SetNodeRequest(node=node.id, draining=True, cordon_ms=cordon_ms, dry_run=dry_run)
-        answer = await admin.set_node(request)
-        warnings.extend(f"node {node.id}: {each}" for each in answer.explanation.split(". Warning: ")[1:])
-        return answer
+        return admin.set_node(request)
 
     cordoned = await hosts.change_each(serving, cordon, "cordoned", dry_run=dry_run)
     changed = await hosts.change_each(own, start, "draining", dry_run=dry_run, has_begun=bool(cordoned))
+    warnings = _host_warnings(nodes, own)
+    for node in own:  # only now, or the planner would name the cordons above as obstacles
+        request = pb.SetNodeRequest(node=node.id, draining=True, dry_run=True)
+        answer = await polling.until_answered(partial(admin.set_node, request))
+        warnings.extend(f"node {node.id}: {each}" for each in answer.explanation.split(". Warning: ")[1:])
     return changed, warnings
 
 

@@ -69,7 +69,8 @@ async def _advance(admin: Connection, host: str, removed: list[int]) -> Step:
     if others and not removed and all(node.state == pb.Node.STATE_UP and not node.replaced for node in own):
         message = f"{host} has no former nodes, but these hosts have: {', '.join(others)}. Name one of them"
         raise CommandError(message, EXIT_REFUSED)
-    waiting = []
+    waiting: list[str] = []
+    held_up: list[pb.Node] = []
     for node in own:
         if node.replaced:
             try:
@@ -78,18 +79,23 @@ async def _advance(admin: Connection, host: str, removed: list[int]) -> Step:
             except HoldfastError as error:
                 if error.reason is not Reason.CONDITION_FAILED:
                     raise
-                waiting.append(f"former node {node.id} still has replicas")
+                waiting.append(f"former node {node.id} cannot be removed yet")
+                held_up.append(node)
         elif node.state != pb.Node.STATE_UP:
             waiting.append(f"node {node.id} at {node.address} is not up")
-    waiting = waiting or await _first_spread_problem(
-        admin, [node for node in nodes if not node.replaced], own
-    )
+    if not waiting:
+        waiting, held_up = await _first_spread_problem(
+            admin, [each for each in nodes if not each.replaced], own
+        )
     text = "; ".join(waiting) or "done"
-    return Step(len(removed), len(removed) + len(waiting), text, not waiting, _advice(host, own))
+    step = Step(len(removed), len(removed) + len(waiting), text, not waiting, _advice(host, own))
+    return step.with_obstacles(held_up)
 
 
-async def _first_spread_problem(admin: Connection, nodes: list[pb.Node], own: list[pb.Node]) -> list[str]:
-    """Describes the first group that has no replica on this host and two on another.
+async def _first_spread_problem(
+    admin: Connection, nodes: list[pb.Node], own: list[pb.Node]
+) -> tuple[list[str], list[pb.Node]]:
+    """Describes the first group that has no replica on this host and two on another, and returns its nodes.
 
     If the new node is not up in time, the planner puts the replica on another host and moves it later. With
     three or more hosts, it does so only if no host gets a majority. Raises CommandError if there is such a
@@ -98,31 +104,34 @@ async def _first_spread_problem(admin: Connection, nodes: list[pb.Node], own: li
     mapped = await admin.get_map(pb.GetMapRequest())
     here = {node.id for node in own if not node.replaced}
     problems = [
-        problem.text
+        (problem.text, {replica.node for replica in group.replicas})
         for group in (mapped.placement, *mapped.map.shards)
         if here.isdisjoint(replica.node for replica in group.replicas)
         for problem in spread_problems(shard_messages.shard_of(group), nodes)
     ]
-    if problems:
-        planning = (await admin.get_planning(pb.GetPlanningRequest())).planning
-        if planning.POLICY_BALANCE in planning.paused:
-            advice = "run `holdfast plan resume balance`, and then this command again"
-            raise CommandError(f"{problems[0]}, and balancing is paused: {advice}", EXIT_REFUSED)
-    return problems[:1]
+    if not problems:
+        return [], []
+    text, holders = problems[0]
+    planning = (await admin.get_planning(pb.GetPlanningRequest())).planning
+    if planning.POLICY_BALANCE in planning.paused:
+        advice = "run `holdfast plan resume balance`, and then this command again"
+        raise CommandError(f"{text}, and balancing is paused: {advice}", EXIT_REFUSED)
+    return [text], [node for node in nodes if node.id in holders]
 
 
-def _advice(host: str, own: list[pb.Node]) -> str:
-    """Returns advice if some nodes are down and have no successor, or else an empty string.
+def _advice(host: str, own: list[pb.Node]) -> list[str]:
+    """Returns advice if some nodes are down and have no successor.
 
     The successors may still be starting, so the wait continues.
     """
     members = [node for node in own if not node.replaced]
     down = [node for node in members if node.state != pb.Node.STATE_UP]
     if not down or {node.address for node in down} <= {node.address for node in own if node.replaced}:
-        return ""
+        return []
     name = host if down == members else "ID"
-    return (
+    advice = (
         "waiting for new nodes at the same addresses. If none will start there, for example because a host"
         " with another name has taken over, interrupt this command and run"
         f" `holdfast node drain {name} --wait` and `holdfast node remove {name}`"
     )
+    return [advice]

@@ -5,6 +5,7 @@ A value is None if only a node that did not respond would know it.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from holdfast._shared.status.overview import (
@@ -17,15 +18,18 @@ from holdfast._shared.status.overview import (
     node_state,
     scheduling_state,
 )
+from holdfast.errors import HoldfastError
 
 from holdfast_cli.calls import call_admin
-from holdfast_cli.commands import CommandError, Options
+from holdfast_cli.commands import CommandError, Options, note
+from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.lazy import survey
 from holdfast_cli.output import Fields, age_text, json_fields, print_notes, range_text, shard_fields, warn
 
 if TYPE_CHECKING:
+    from holdfast._admin.connection import Connection
     from holdfast.shardmap import Shard
-    from holdfast.v1.placement_pb2 import Node
+    from holdfast.v1.placement_pb2 import GetSuccessorsResponse, Node
 
 REPLICA_FIELDS = (
     "role term commit_index applied_index last_index durable_index snapshot_index has_quorum revision keys"
@@ -41,13 +45,28 @@ def read_overview(options: Options, *, with_disks: bool = False) -> Overview:
     return overview
 
 
-def find_group(overview: Overview, number: int) -> Shard:
-    """Returns the shard or placement group with this id, or raises CommandError."""
-    group = overview.group(number)
-    if group is None:
-        ids = ", ".join(str(entry.group) for entry in overview.shards)
-        raise CommandError(f"no shard {number}; the shards are {ids}")
-    return group
+def find_group(options: Options, overview: Overview, number: int) -> Shard:
+    """Returns the shard or placement group that has or had this id, following it through moves.
+
+    Raises CommandError with its successors if it was split or merged.
+    """
+    if group := overview.group(number):
+        return group
+    successors = call_admin(options, partial(_successors, number=number))
+    was_only_moved = all(plan.kind == plan.KIND_MOVE for plan in successors.plans)
+    if was_only_moved and successors.shards and (group := overview.group(successors.shards[0].group)):
+        note(successors.explanation)
+        return group
+    raise CommandError(successors.explanation or f"shard {number} has only just been created: try again")
+
+
+async def _successors(admin: Connection, number: int) -> GetSuccessorsResponse:
+    try:
+        return await admin.get_successors(pb.GetSuccessorsRequest(group=number))
+    except HoldfastError as error:
+        if error.field == "group":
+            raise CommandError(error.message) from None
+        raise CommandError(f"no shard {number}, and its successors are not known: {error.message}") from None
 
 
 def print_unanswered(options: Options, overview: Overview) -> None:

@@ -114,14 +114,15 @@ def list_shards(options: Options, namespace: str | None) -> None:
 def show(options: Options, shard: int) -> None:
     """Shows a shard and its replicas.
 
-    SHARD may also be the id of the placement group.
+    SHARD may also be the id of the placement group, or an earlier id. A shard that was moved is shown under its
+    new id. For one that was split or merged, the command fails and names the successors.
     """
     overview = read_overview(options)
-    group = find_group(overview, shard)
+    group = find_group(options, overview, shard)
     own = overview.replicas_of(group)
     rows = list(map(replica_fields, own))
     if group.namespace:
-        print_notes(options, f"shard {shard}, namespace {group.namespace}, {range_text(group)}")
+        print_notes(options, f"shard {group.group}, namespace {group.namespace}, {range_text(group)}")
     else:
         print_notes(options, placement_text(group, own))
     print_rows(

@@ -76,14 +76,19 @@ def register(group: click.Group) -> None:
 
 def _start(
     options: Options, start: Work[pb.SplitShardResponse | pb.MergeShardsResponse | pb.MoveShardResponse],
-    next_step: str, *, wait: bool, dry_run: bool,
+    shards: tuple[int, ...], next_step: str, *, wait: bool, dry_run: bool,
 ) -> None:  # fmt: skip
     """Starts a plan and prints it, first waiting for it to end if `wait` is set.
 
-    `next_step` is the advice to print if the cluster refuses the plan.
+    `shards` has the ids that the user gave, and `next_step` is the advice to print if the cluster refuses the plan.
     """
     if_unknown = "`holdfast plan list` and `holdfast plan history` show whether it has started"
     started = call_admin(options, start, writes=not dry_run, next_step=next_step, if_unknown=if_unknown)
+    if earlier := set(shards) - {source.group for source in started.plan.sources}:
+        sources = " and ".join(str(source.group) for source in started.plan.sources)
+        note(
+            f"the id of shard {' and '.join(map(str, sorted(earlier)))} has changed: the plan is for {sources}"
+        )
     for warning in getattr(started, "warnings", ()):
         note(f"warning: {warning}")
     if dry_run:
@@ -125,7 +130,7 @@ def split(
     elif by_load:
         request.by_load = True
     next_step = f"`holdfast shard show {shard}` shows its key range, `holdfast plan list` the running plans"
-    _start(options, lambda admin: admin.split_shard(request), next_step, wait=wait, dry_run=dry_run)
+    _start(options, lambda admin: admin.split_shard(request), (shard,), next_step, wait=wait, dry_run=dry_run)
 
 
 @click.argument("shard", type=ID)
@@ -136,18 +141,17 @@ def split(
 def merge(options: Options, shard: int, other: int, wait: bool, dry_run: bool) -> None:
     """Merges two neighbouring shards.
 
-    You can give SHARD and OTHER in either order, but both shards must be on the same nodes.
+    You can give SHARD and OTHER in either order. The cluster first waits for other plans of these shards, and
+    moves one to the nodes of the other if necessary. The planner leaves them alone meanwhile. A merge that
+    cannot start within an hour is cancelled.
     """
     if shard == other:
         raise click.UsageError("SHARD and OTHER are the same shard; give two neighbours")
-    next_step = (
-        "`holdfast shard list` shows neighbours and their nodes. If the nodes differ, use"
-        f" `holdfast shard move {other} --to ...` first"
-    )
+    next_step = "`holdfast shard list` shows the neighbours and their nodes"
     _start(
         options,
         lambda admin: admin.merge_shards(pb.MergeShardsRequest(group=shard, other=other, dry_run=dry_run)),
-        next_step, wait=wait, dry_run=dry_run,
+        (shard, other), next_step, wait=wait, dry_run=dry_run,
     )  # fmt: skip
 
 
@@ -180,7 +184,7 @@ def move(
             else pb.MoveShardRequest(group=shard, from_node=from_node, to_node=to_nodes[0], dry_run=dry_run)
         )
     next_step = f"`holdfast node list` shows the nodes, `holdfast shard show {shard}` the current replicas"
-    _start(options, lambda admin: admin.move_shard(request), next_step, wait=wait, dry_run=dry_run)
+    _start(options, lambda admin: admin.move_shard(request), (shard,), next_step, wait=wait, dry_run=dry_run)
 
 
 @click.argument("shard", type=ID)
@@ -203,17 +207,19 @@ def transfer_leader(options: Options, shard: int, to_node: int | None, dry_run: 
         request = pb.TransferLeaderRequest(
             group=shard, to_node=to_node or 0, timeout_ms=int(timeout_s * 1000)
         )
-    leader = call_admin(
+    answer = call_admin(
         options, lambda admin: admin.transfer_leader(request, timeout_s=timeout_s + 1), writes=True,
         next_step=f"`holdfast shard show {shard}` shows its replicas",
-    ).leader  # fmt: skip
+    )  # fmt: skip
+    leader, shard = answer.leader, answer.group or shard
     print_result(options, {"shard": shard, "leader": leader}, f"node {leader} leads shard {shard}")
 
 
 def _print_transfer(options: Options, shard: int, to_node: int | None) -> None:
     """Prints what a leadership transfer would do, given the current state of the replicas."""
     overview = read_overview(options)
-    group = find_group(overview, shard)
+    group = find_group(options, overview, shard)
+    shard = group.group
     own = overview.replicas_of(group)
     leader = next((entry.node for entry in own if entry.role == "leader"), None)
     followers = [entry for entry in own if entry.role == "follower"]

@@ -6,9 +6,8 @@ the command that resumes the wait.
 
 from __future__ import annotations
 
-import time
-from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -16,8 +15,8 @@ from holdfast_cli import progress_display
 from holdfast_cli.calls import Answer
 from holdfast_cli.lazy import polling
 
-# After this long without progress, the user gets a hint about where to look.
-STUCK_S = 30.0
+if TYPE_CHECKING:
+    from holdfast.v1.placement_pb2 import Node
 
 
 def wait_option(default: bool = True) -> Callable[[Any], Any]:
@@ -32,14 +31,23 @@ class Step(NamedTuple):
     """A progress update: `done` of `total` units, described by `text`.
 
     Attributes:
-        advice: What the user can do about a wait that the planner cannot end. It is printed once.
+        advice: What the user can do about a wait that may not end by itself. Each line is printed once.
     """
 
     done: int
     total: int
     text: str
     has_ended: bool
-    advice: str = ""
+    advice: Sequence[str] = ()
+
+    def with_obstacles(self, nodes: Iterable[Node]) -> Step:
+        """Adds what the cluster says holds up these nodes' replicas. Lasting obstacles become advice."""
+        obstacles = [obstacle for node in nodes for obstacle in node.obstacles]
+        if self.has_ended or not obstacles:
+            return self
+        lasting = [obstacle.text for obstacle in obstacles if obstacle.is_lasting]
+        passing = [obstacle.text for obstacle in obstacles if not obstacle.is_lasting]
+        return self._replace(text="; ".join([self.text, *passing[:1]]), advice=[*self.advice, *lasting])
 
 
 async def wait_until_done(
@@ -49,23 +57,15 @@ async def wait_until_done(
 
     Raises the same errors as `polling.poll`.
     """
-    last, changed_at, has_hinted = "", time.monotonic(), False
     advised: set[str] = set()
 
     def show(response: Answer) -> bool:
-        nonlocal last, changed_at, has_hinted
         step = step_of(response)
         display.show(step.done, step.total, step.text)
-        if step.advice and step.advice not in advised:
-            advised.add(step.advice)
-            display.print(f"{title}: {step.advice}")
-        if step.text != last:
-            last, changed_at = step.text, time.monotonic()
-        elif time.monotonic() - changed_at > STUCK_S and not (has_hinted or step.has_ended or step.advice):
-            has_hinted = True
-            display.print(
-                f"{title}: no progress for {STUCK_S:.0f} s; `holdfast plan explain` shows the reason"
-            )
+        for line in step.advice:
+            if line not in advised:
+                advised.add(line)
+                display.print(f"{title}: {line}")
         return step.has_ended
 
     with progress_display.ProgressDisplay(title) as display:

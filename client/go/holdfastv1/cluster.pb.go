@@ -954,7 +954,10 @@ type ListEventsRequest struct {
 	// Needs the MONITOR permission.
 	Local bool `protobuf:"varint,6,opt,name=local,proto3" json:"local,omitempty"`
 	// Lists only events about the nodes on this host, or at this HOST:PORT. Default: all hosts.
-	Host          string `protobuf:"bytes,7,opt,name=host,proto3" json:"host,omitempty"`
+	Host string `protobuf:"bytes,7,opt,name=host,proto3" json:"host,omitempty"`
+	// Lists only events about this shard and its successors, and the plans that led to them. It needs the placement
+	// leader, and is refused as by Placement.GetSuccessors. Default: all shards.
+	Group         uint64 `protobuf:"varint,8,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1036,6 +1039,13 @@ func (x *ListEventsRequest) GetHost() string {
 		return x.Host
 	}
 	return ""
+}
+
+func (x *ListEventsRequest) GetGroup() uint64 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
 }
 
 type ListEventsResponse struct {
@@ -2174,7 +2184,7 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\aLatency\x12\x15\n" +
 	"\x06p50_ms\x18\x01 \x01(\x01R\x05p50Ms\x12\x15\n" +
 	"\x06p90_ms\x18\x02 \x01(\x01R\x05p90Ms\x12\x15\n" +
-	"\x06p99_ms\x18\x03 \x01(\x01R\x05p99Ms\"\xb8\x01\n" +
+	"\x06p99_ms\x18\x03 \x01(\x01R\x05p99Ms\"\xce\x01\n" +
 	"\x11ListEventsRequest\x12\x14\n" +
 	"\x05limit\x18\x01 \x01(\rR\x05limit\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\rR\x04node\x12\x1c\n" +
@@ -2182,7 +2192,8 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\x05kinds\x18\x04 \x03(\tR\x05kinds\x12\x1b\n" +
 	"\twithin_ms\x18\x05 \x01(\x04R\bwithinMs\x12\x14\n" +
 	"\x05local\x18\x06 \x01(\bR\x05local\x12\x12\n" +
-	"\x04host\x18\a \x01(\tR\x04host\"\xb8\x01\n" +
+	"\x04host\x18\a \x01(\tR\x04host\x12\x14\n" +
+	"\x05group\x18\b \x01(\x04R\x05group\"\xb8\x01\n" +
 	"\x12ListEventsResponse\x121\n" +
 	"\x06events\x18\x01 \x03(\v2\x19.holdfast.v1.ClusterEventR\x06events\x12=\n" +
 	"\rmissing_nodes\x18\x02 \x03(\v2\x18.holdfast.v1.MissingNodeR\fmissingNodes\x12\x15\n" +

@@ -123,7 +123,7 @@ func (x ListReplicasRequest_Digests) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ListReplicasRequest_Digests.Descriptor instead.
 func (ListReplicasRequest_Digests) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{6, 0}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{7, 0}
 }
 
 type ReplicaStatus_Role int32
@@ -179,7 +179,7 @@ func (x ReplicaStatus_Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ReplicaStatus_Role.Descriptor instead.
 func (ReplicaStatus_Role) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{8, 0}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{9, 0}
 }
 
 type Plan_Kind int32
@@ -231,14 +231,14 @@ func (x Plan_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Plan_Kind.Descriptor instead.
 func (Plan_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{37, 0}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{40, 0}
 }
 
 type Plan_Phase int32
 
 const (
 	Plan_PHASE_UNSPECIFIED Plan_Phase = 0
-	// New replicas copy the data.
+	// New replicas copy the data, or a merge waits for other plans.
 	Plan_PHASE_PREPARE Plan_Phase = 1
 	// The old shards are being sealed.
 	Plan_PHASE_SEAL Plan_Phase = 2
@@ -296,7 +296,7 @@ func (x Plan_Phase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Plan_Phase.Descriptor instead.
 func (Plan_Phase) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{37, 1}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{40, 1}
 }
 
 type Namespace_Eviction int32
@@ -352,7 +352,7 @@ func (x Namespace_Eviction) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Namespace_Eviction.Descriptor instead.
 func (Namespace_Eviction) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{50, 0}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{53, 0}
 }
 
 type Planning_Policy int32
@@ -419,7 +419,7 @@ func (x Planning_Policy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Planning_Policy.Descriptor instead.
 func (Planning_Policy) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{59, 0}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{62, 0}
 }
 
 type GetMapRequest struct {
@@ -687,7 +687,10 @@ type Node struct {
 	// Only in Cluster.GetStatus: its uptime and restarts. Absent if the node did not report them.
 	Runs *NodeRuns `protobuf:"bytes,30,opt,name=runs,proto3,oneof" json:"runs,omitempty"`
 	// True if a node with a new data directory has joined at its address, so this node can never return.
-	Replaced      bool `protobuf:"varint,31,opt,name=replaced,proto3" json:"replaced,omitempty"`
+	Replaced bool `protobuf:"varint,31,opt,name=replaced,proto3" json:"replaced,omitempty"`
+	// What holds up the moves of its replicas, as the planner's latest round and the plans in progress report it. At most
+	// 5, the lasting ones first. Empty if nothing does, or if the placement leader did not answer.
+	Obstacles     []*Obstacle `protobuf:"bytes,32,rep,name=obstacles,proto3" json:"obstacles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -939,6 +942,68 @@ func (x *Node) GetReplaced() bool {
 	return false
 }
 
+func (x *Node) GetObstacles() []*Obstacle {
+	if x != nil {
+		return x.Obstacles
+	}
+	return nil
+}
+
+// Something that holds up a change of shards.
+type Obstacle struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A human-readable description, with the remedy if there is one.
+	Text string `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
+	// True if it may last until an operator acts. False if it ends by itself, as a copy does.
+	IsLasting     bool `protobuf:"varint,2,opt,name=is_lasting,json=isLasting,proto3" json:"is_lasting,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Obstacle) Reset() {
+	*x = Obstacle{}
+	mi := &file_holdfast_v1_placement_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Obstacle) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Obstacle) ProtoMessage() {}
+
+func (x *Obstacle) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_placement_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Obstacle.ProtoReflect.Descriptor instead.
+func (*Obstacle) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Obstacle) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *Obstacle) GetIsLasting() bool {
+	if x != nil {
+		return x.IsLasting
+	}
+	return false
+}
+
 // The uptime and restart history of a node's data directory.
 type NodeRuns struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -954,7 +1019,7 @@ type NodeRuns struct {
 
 func (x *NodeRuns) Reset() {
 	*x = NodeRuns{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[5]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -966,7 +1031,7 @@ func (x *NodeRuns) String() string {
 func (*NodeRuns) ProtoMessage() {}
 
 func (x *NodeRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[5]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -979,7 +1044,7 @@ func (x *NodeRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRuns.ProtoReflect.Descriptor instead.
 func (*NodeRuns) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{5}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *NodeRuns) GetUptimeMs() uint64 {
@@ -1025,7 +1090,7 @@ type ListReplicasRequest struct {
 
 func (x *ListReplicasRequest) Reset() {
 	*x = ListReplicasRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[6]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1037,7 +1102,7 @@ func (x *ListReplicasRequest) String() string {
 func (*ListReplicasRequest) ProtoMessage() {}
 
 func (x *ListReplicasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[6]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1050,7 +1115,7 @@ func (x *ListReplicasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReplicasRequest.ProtoReflect.Descriptor instead.
 func (*ListReplicasRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{6}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListReplicasRequest) GetDigests() ListReplicasRequest_Digests {
@@ -1123,7 +1188,7 @@ type ListReplicasResponse struct {
 
 func (x *ListReplicasResponse) Reset() {
 	*x = ListReplicasResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[7]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1135,7 +1200,7 @@ func (x *ListReplicasResponse) String() string {
 func (*ListReplicasResponse) ProtoMessage() {}
 
 func (x *ListReplicasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[7]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1148,7 +1213,7 @@ func (x *ListReplicasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReplicasResponse.ProtoReflect.Descriptor instead.
 func (*ListReplicasResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{7}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListReplicasResponse) GetNode() uint32 {
@@ -1271,7 +1336,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[8]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1283,7 +1348,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[8]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1296,7 +1361,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{8}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ReplicaStatus) GetShard() *Shard {
@@ -1433,7 +1498,7 @@ type ListHotKeysRequest struct {
 
 func (x *ListHotKeysRequest) Reset() {
 	*x = ListHotKeysRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[9]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1445,7 +1510,7 @@ func (x *ListHotKeysRequest) String() string {
 func (*ListHotKeysRequest) ProtoMessage() {}
 
 func (x *ListHotKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[9]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1458,7 +1523,7 @@ func (x *ListHotKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHotKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListHotKeysRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{9}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{10}
 }
 
 type ListHotKeysResponse struct {
@@ -1471,7 +1536,7 @@ type ListHotKeysResponse struct {
 
 func (x *ListHotKeysResponse) Reset() {
 	*x = ListHotKeysResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[10]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1483,7 +1548,7 @@ func (x *ListHotKeysResponse) String() string {
 func (*ListHotKeysResponse) ProtoMessage() {}
 
 func (x *ListHotKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[10]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1496,7 +1561,7 @@ func (x *ListHotKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHotKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListHotKeysResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{10}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListHotKeysResponse) GetKeys() []*HotKey {
@@ -1521,7 +1586,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[11]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1533,7 +1598,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[11]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1546,7 +1611,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{11}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *HotKey) GetNamespace() string {
@@ -1593,7 +1658,7 @@ type GetNamespaceFiguresRequest struct {
 
 func (x *GetNamespaceFiguresRequest) Reset() {
 	*x = GetNamespaceFiguresRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[12]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1605,7 +1670,7 @@ func (x *GetNamespaceFiguresRequest) String() string {
 func (*GetNamespaceFiguresRequest) ProtoMessage() {}
 
 func (x *GetNamespaceFiguresRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[12]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1618,7 +1683,7 @@ func (x *GetNamespaceFiguresRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNamespaceFiguresRequest.ProtoReflect.Descriptor instead.
 func (*GetNamespaceFiguresRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{12}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetNamespaceFiguresRequest) GetName() string {
@@ -1640,7 +1705,7 @@ type GetNamespaceFiguresResponse struct {
 
 func (x *GetNamespaceFiguresResponse) Reset() {
 	*x = GetNamespaceFiguresResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[13]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1652,7 +1717,7 @@ func (x *GetNamespaceFiguresResponse) String() string {
 func (*GetNamespaceFiguresResponse) ProtoMessage() {}
 
 func (x *GetNamespaceFiguresResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[13]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1665,7 +1730,7 @@ func (x *GetNamespaceFiguresResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNamespaceFiguresResponse.ProtoReflect.Descriptor instead.
 func (*GetNamespaceFiguresResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{13}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetNamespaceFiguresResponse) GetNodes() []*NodeFigures {
@@ -1704,7 +1769,7 @@ type NodeFigures struct {
 
 func (x *NodeFigures) Reset() {
 	*x = NodeFigures{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[14]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1716,7 +1781,7 @@ func (x *NodeFigures) String() string {
 func (*NodeFigures) ProtoMessage() {}
 
 func (x *NodeFigures) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[14]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1729,7 +1794,7 @@ func (x *NodeFigures) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeFigures.ProtoReflect.Descriptor instead.
 func (*NodeFigures) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{14}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *NodeFigures) GetNode() uint32 {
@@ -1795,7 +1860,7 @@ type IndexFigures struct {
 
 func (x *IndexFigures) Reset() {
 	*x = IndexFigures{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[15]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1807,7 +1872,7 @@ func (x *IndexFigures) String() string {
 func (*IndexFigures) ProtoMessage() {}
 
 func (x *IndexFigures) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[15]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1820,7 +1885,7 @@ func (x *IndexFigures) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IndexFigures.ProtoReflect.Descriptor instead.
 func (*IndexFigures) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{15}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *IndexFigures) GetMemoryBytes() uint64 {
@@ -1875,7 +1940,7 @@ type NamespaceCounts struct {
 
 func (x *NamespaceCounts) Reset() {
 	*x = NamespaceCounts{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[16]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1887,7 +1952,7 @@ func (x *NamespaceCounts) String() string {
 func (*NamespaceCounts) ProtoMessage() {}
 
 func (x *NamespaceCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[16]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1900,7 +1965,7 @@ func (x *NamespaceCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamespaceCounts.ProtoReflect.Descriptor instead.
 func (*NamespaceCounts) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{16}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *NamespaceCounts) GetReads() []uint64 {
@@ -1984,7 +2049,7 @@ type GetReadSampleRequest struct {
 
 func (x *GetReadSampleRequest) Reset() {
 	*x = GetReadSampleRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[17]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1996,7 +2061,7 @@ func (x *GetReadSampleRequest) String() string {
 func (*GetReadSampleRequest) ProtoMessage() {}
 
 func (x *GetReadSampleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[17]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2009,7 +2074,7 @@ func (x *GetReadSampleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReadSampleRequest.ProtoReflect.Descriptor instead.
 func (*GetReadSampleRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{17}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GetReadSampleRequest) GetName() string {
@@ -2038,7 +2103,7 @@ type GetReadSampleResponse struct {
 
 func (x *GetReadSampleResponse) Reset() {
 	*x = GetReadSampleResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[18]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2050,7 +2115,7 @@ func (x *GetReadSampleResponse) String() string {
 func (*GetReadSampleResponse) ProtoMessage() {}
 
 func (x *GetReadSampleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[18]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2063,7 +2128,7 @@ func (x *GetReadSampleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReadSampleResponse.ProtoReflect.Descriptor instead.
 func (*GetReadSampleResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{18}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GetReadSampleResponse) GetChunks() []*SampleChunk {
@@ -2104,7 +2169,7 @@ type SampleChunk struct {
 
 func (x *SampleChunk) Reset() {
 	*x = SampleChunk{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[19]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2116,7 +2181,7 @@ func (x *SampleChunk) String() string {
 func (*SampleChunk) ProtoMessage() {}
 
 func (x *SampleChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[19]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2129,7 +2194,7 @@ func (x *SampleChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SampleChunk.ProtoReflect.Descriptor instead.
 func (*SampleChunk) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{19}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SampleChunk) GetBeganMs() uint64 {
@@ -2197,7 +2262,7 @@ type SampledShard struct {
 
 func (x *SampledShard) Reset() {
 	*x = SampledShard{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[20]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2209,7 +2274,7 @@ func (x *SampledShard) String() string {
 func (*SampledShard) ProtoMessage() {}
 
 func (x *SampledShard) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[20]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2222,7 +2287,7 @@ func (x *SampledShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SampledShard.ProtoReflect.Descriptor instead.
 func (*SampledShard) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{20}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SampledShard) GetThreshold() uint64 {
@@ -2273,7 +2338,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[21]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2285,7 +2350,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[21]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2298,7 +2363,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{21}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TransferLeaderRequest) GetGroup() uint64 {
@@ -2325,14 +2390,16 @@ func (x *TransferLeaderRequest) GetTimeoutMs() uint32 {
 type TransferLeaderResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node that leads now.
-	Leader        uint32 `protobuf:"varint,1,opt,name=leader,proto3" json:"leader,omitempty"`
+	Leader uint32 `protobuf:"varint,1,opt,name=leader,proto3" json:"leader,omitempty"`
+	// The shard's id, which differs from the requested one if the shard has been moved.
+	Group         uint64 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[22]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2344,7 +2411,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[22]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2357,12 +2424,19 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{22}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TransferLeaderResponse) GetLeader() uint32 {
 	if x != nil {
 		return x.Leader
+	}
+	return 0
+}
+
+func (x *TransferLeaderResponse) GetGroup() uint64 {
+	if x != nil {
+		return x.Group
 	}
 	return 0
 }
@@ -2377,7 +2451,7 @@ type WatchMapRequest struct {
 
 func (x *WatchMapRequest) Reset() {
 	*x = WatchMapRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[23]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2389,7 +2463,7 @@ func (x *WatchMapRequest) String() string {
 func (*WatchMapRequest) ProtoMessage() {}
 
 func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[23]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2402,7 +2476,7 @@ func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapRequest.ProtoReflect.Descriptor instead.
 func (*WatchMapRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{23}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *WatchMapRequest) GetNamespace() string {
@@ -2422,7 +2496,7 @@ type WatchMapResponse struct {
 
 func (x *WatchMapResponse) Reset() {
 	*x = WatchMapResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[24]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2434,7 +2508,7 @@ func (x *WatchMapResponse) String() string {
 func (*WatchMapResponse) ProtoMessage() {}
 
 func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[24]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2447,7 +2521,7 @@ func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapResponse.ProtoReflect.Descriptor instead.
 func (*WatchMapResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{24}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *WatchMapResponse) GetClusterId() string {
@@ -2482,7 +2556,7 @@ type SplitShardRequest struct {
 
 func (x *SplitShardRequest) Reset() {
 	*x = SplitShardRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[25]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2494,7 +2568,7 @@ func (x *SplitShardRequest) String() string {
 func (*SplitShardRequest) ProtoMessage() {}
 
 func (x *SplitShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[25]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2507,7 +2581,7 @@ func (x *SplitShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitShardRequest.ProtoReflect.Descriptor instead.
 func (*SplitShardRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{25}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SplitShardRequest) GetGroup() uint64 {
@@ -2628,7 +2702,7 @@ type MergeShardsRequest struct {
 
 func (x *MergeShardsRequest) Reset() {
 	*x = MergeShardsRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[26]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2640,7 +2714,7 @@ func (x *MergeShardsRequest) String() string {
 func (*MergeShardsRequest) ProtoMessage() {}
 
 func (x *MergeShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[26]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2653,7 +2727,7 @@ func (x *MergeShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeShardsRequest.ProtoReflect.Descriptor instead.
 func (*MergeShardsRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{26}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *MergeShardsRequest) GetGroup() uint64 {
@@ -2695,7 +2769,7 @@ type MoveShardRequest struct {
 
 func (x *MoveShardRequest) Reset() {
 	*x = MoveShardRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[27]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2707,7 +2781,7 @@ func (x *MoveShardRequest) String() string {
 func (*MoveShardRequest) ProtoMessage() {}
 
 func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[27]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2720,7 +2794,7 @@ func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardRequest.ProtoReflect.Descriptor instead.
 func (*MoveShardRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{27}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *MoveShardRequest) GetGroup() uint64 {
@@ -2758,6 +2832,115 @@ func (x *MoveShardRequest) GetDryRun() bool {
 	return false
 }
 
+type GetSuccessorsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The id that a shard or the placement group has, or once had.
+	Group         uint64 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetSuccessorsRequest) Reset() {
+	*x = GetSuccessorsRequest{}
+	mi := &file_holdfast_v1_placement_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetSuccessorsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetSuccessorsRequest) ProtoMessage() {}
+
+func (x *GetSuccessorsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_placement_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetSuccessorsRequest.ProtoReflect.Descriptor instead.
+func (*GetSuccessorsRequest) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *GetSuccessorsRequest) GetGroup() uint64 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+type GetSuccessorsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The shards that have its keys now, in key order, without their leaders. If the id is current, that shard itself.
+	// Empty if its namespace was deleted, or if a recovery has replaced its shards.
+	Shards []*Shard `protobuf:"bytes,1,rep,name=shards,proto3" json:"shards,omitempty"`
+	// A human-readable account of what became of it. Empty if the id is current.
+	Explanation string `protobuf:"bytes,2,opt,name=explanation,proto3" json:"explanation,omitempty"`
+	// The plans that led from it to `shards`, oldest first. Needs the MONITOR permission.
+	Plans         []*Plan `protobuf:"bytes,3,rep,name=plans,proto3" json:"plans,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetSuccessorsResponse) Reset() {
+	*x = GetSuccessorsResponse{}
+	mi := &file_holdfast_v1_placement_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetSuccessorsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetSuccessorsResponse) ProtoMessage() {}
+
+func (x *GetSuccessorsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_placement_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetSuccessorsResponse.ProtoReflect.Descriptor instead.
+func (*GetSuccessorsResponse) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *GetSuccessorsResponse) GetShards() []*Shard {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *GetSuccessorsResponse) GetExplanation() string {
+	if x != nil {
+		return x.Explanation
+	}
+	return ""
+}
+
+func (x *GetSuccessorsResponse) GetPlans() []*Plan {
+	if x != nil {
+		return x.Plans
+	}
+	return nil
+}
+
 type ListPlansRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// If true, also lists the plans that have ended, newest first.
@@ -2770,7 +2953,7 @@ type ListPlansRequest struct {
 
 func (x *ListPlansRequest) Reset() {
 	*x = ListPlansRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[28]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2782,7 +2965,7 @@ func (x *ListPlansRequest) String() string {
 func (*ListPlansRequest) ProtoMessage() {}
 
 func (x *ListPlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[28]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2795,7 +2978,7 @@ func (x *ListPlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlansRequest.ProtoReflect.Descriptor instead.
 func (*ListPlansRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{28}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ListPlansRequest) GetEnded() bool {
@@ -2821,7 +3004,7 @@ type ListPlansResponse struct {
 
 func (x *ListPlansResponse) Reset() {
 	*x = ListPlansResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[29]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2833,7 +3016,7 @@ func (x *ListPlansResponse) String() string {
 func (*ListPlansResponse) ProtoMessage() {}
 
 func (x *ListPlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[29]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2846,7 +3029,7 @@ func (x *ListPlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlansResponse.ProtoReflect.Descriptor instead.
 func (*ListPlansResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{29}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListPlansResponse) GetPlans() []*Plan {
@@ -2865,7 +3048,7 @@ type GetPlanRequest struct {
 
 func (x *GetPlanRequest) Reset() {
 	*x = GetPlanRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[30]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2877,7 +3060,7 @@ func (x *GetPlanRequest) String() string {
 func (*GetPlanRequest) ProtoMessage() {}
 
 func (x *GetPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[30]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2890,7 +3073,7 @@ func (x *GetPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlanRequest.ProtoReflect.Descriptor instead.
 func (*GetPlanRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{30}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GetPlanRequest) GetId() uint64 {
@@ -2909,7 +3092,7 @@ type CancelPlanRequest struct {
 
 func (x *CancelPlanRequest) Reset() {
 	*x = CancelPlanRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[31]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2921,7 +3104,7 @@ func (x *CancelPlanRequest) String() string {
 func (*CancelPlanRequest) ProtoMessage() {}
 
 func (x *CancelPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[31]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2934,7 +3117,7 @@ func (x *CancelPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelPlanRequest.ProtoReflect.Descriptor instead.
 func (*CancelPlanRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{31}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CancelPlanRequest) GetId() uint64 {
@@ -2954,7 +3137,7 @@ type SplitShardResponse struct {
 
 func (x *SplitShardResponse) Reset() {
 	*x = SplitShardResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[32]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2966,7 +3149,7 @@ func (x *SplitShardResponse) String() string {
 func (*SplitShardResponse) ProtoMessage() {}
 
 func (x *SplitShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[32]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2979,7 +3162,7 @@ func (x *SplitShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitShardResponse.ProtoReflect.Descriptor instead.
 func (*SplitShardResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{32}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SplitShardResponse) GetPlan() *Plan {
@@ -3001,7 +3184,7 @@ type MergeShardsResponse struct {
 
 func (x *MergeShardsResponse) Reset() {
 	*x = MergeShardsResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[33]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3013,7 +3196,7 @@ func (x *MergeShardsResponse) String() string {
 func (*MergeShardsResponse) ProtoMessage() {}
 
 func (x *MergeShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[33]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3026,7 +3209,7 @@ func (x *MergeShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeShardsResponse.ProtoReflect.Descriptor instead.
 func (*MergeShardsResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{33}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MergeShardsResponse) GetPlan() *Plan {
@@ -3053,7 +3236,7 @@ type MoveShardResponse struct {
 
 func (x *MoveShardResponse) Reset() {
 	*x = MoveShardResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[34]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3065,7 +3248,7 @@ func (x *MoveShardResponse) String() string {
 func (*MoveShardResponse) ProtoMessage() {}
 
 func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[34]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3078,7 +3261,7 @@ func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardResponse.ProtoReflect.Descriptor instead.
 func (*MoveShardResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{34}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *MoveShardResponse) GetPlan() *Plan {
@@ -3098,7 +3281,7 @@ type GetPlanResponse struct {
 
 func (x *GetPlanResponse) Reset() {
 	*x = GetPlanResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[35]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3110,7 +3293,7 @@ func (x *GetPlanResponse) String() string {
 func (*GetPlanResponse) ProtoMessage() {}
 
 func (x *GetPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[35]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3123,7 +3306,7 @@ func (x *GetPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlanResponse.ProtoReflect.Descriptor instead.
 func (*GetPlanResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{35}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *GetPlanResponse) GetPlan() *Plan {
@@ -3143,7 +3326,7 @@ type CancelPlanResponse struct {
 
 func (x *CancelPlanResponse) Reset() {
 	*x = CancelPlanResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[36]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3155,7 +3338,7 @@ func (x *CancelPlanResponse) String() string {
 func (*CancelPlanResponse) ProtoMessage() {}
 
 func (x *CancelPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[36]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3168,7 +3351,7 @@ func (x *CancelPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelPlanResponse.ProtoReflect.Descriptor instead.
 func (*CancelPlanResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{36}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CancelPlanResponse) GetPlan() *Plan {
@@ -3186,7 +3369,7 @@ type Plan struct {
 	Phase Plan_Phase             `protobuf:"varint,3,opt,name=phase,proto3,enum=holdfast.v1.Plan_Phase" json:"phase,omitempty"`
 	// The shards that the plan replaces, as they were.
 	Sources []*Shard `protobuf:"bytes,4,rep,name=sources,proto3" json:"sources,omitempty"`
-	// The shards that the plan creates.
+	// The shards that the plan creates. While a merge waits for other plans, its target has no id and no replicas.
 	Targets []*Shard `protobuf:"bytes,5,rep,name=targets,proto3" json:"targets,omitempty"`
 	// Why the plan exists: who requested it, or which policy proposed it and with what measurements.
 	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -3201,7 +3384,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[37]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3213,7 +3396,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[37]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3226,7 +3409,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{37}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Plan) GetId() uint64 {
@@ -3304,7 +3487,7 @@ type InitClusterRequest struct {
 
 func (x *InitClusterRequest) Reset() {
 	*x = InitClusterRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[38]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3316,7 +3499,7 @@ func (x *InitClusterRequest) String() string {
 func (*InitClusterRequest) ProtoMessage() {}
 
 func (x *InitClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[38]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3329,7 +3512,7 @@ func (x *InitClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitClusterRequest.ProtoReflect.Descriptor instead.
 func (*InitClusterRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{38}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *InitClusterRequest) GetDryRun() bool {
@@ -3361,7 +3544,7 @@ type InitClusterResponse struct {
 
 func (x *InitClusterResponse) Reset() {
 	*x = InitClusterResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[39]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3373,7 +3556,7 @@ func (x *InitClusterResponse) String() string {
 func (*InitClusterResponse) ProtoMessage() {}
 
 func (x *InitClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[39]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3386,7 +3569,7 @@ func (x *InitClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitClusterResponse.ProtoReflect.Descriptor instead.
 func (*InitClusterResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{39}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *InitClusterResponse) GetClusterId() string {
@@ -3448,7 +3631,7 @@ type JoinClusterRequest struct {
 
 func (x *JoinClusterRequest) Reset() {
 	*x = JoinClusterRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[40]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3460,7 +3643,7 @@ func (x *JoinClusterRequest) String() string {
 func (*JoinClusterRequest) ProtoMessage() {}
 
 func (x *JoinClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[40]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3473,7 +3656,7 @@ func (x *JoinClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinClusterRequest.ProtoReflect.Descriptor instead.
 func (*JoinClusterRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{40}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *JoinClusterRequest) GetAddress() string {
@@ -3581,7 +3764,7 @@ type JoinClusterResponse struct {
 
 func (x *JoinClusterResponse) Reset() {
 	*x = JoinClusterResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[41]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3593,7 +3776,7 @@ func (x *JoinClusterResponse) String() string {
 func (*JoinClusterResponse) ProtoMessage() {}
 
 func (x *JoinClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[41]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3606,7 +3789,7 @@ func (x *JoinClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinClusterResponse.ProtoReflect.Descriptor instead.
 func (*JoinClusterResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{41}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *JoinClusterResponse) GetClusterId() string {
@@ -3679,7 +3862,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[42]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3691,7 +3874,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[42]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3704,7 +3887,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{42}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *AddNodeRequest) GetAddress() string {
@@ -3762,7 +3945,7 @@ type SetNodeRequest struct {
 
 func (x *SetNodeRequest) Reset() {
 	*x = SetNodeRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[43]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3774,7 +3957,7 @@ func (x *SetNodeRequest) String() string {
 func (*SetNodeRequest) ProtoMessage() {}
 
 func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[43]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3787,7 +3970,7 @@ func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{43}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SetNodeRequest) GetNode() uint32 {
@@ -3871,7 +4054,7 @@ type CordonHostRequest struct {
 
 func (x *CordonHostRequest) Reset() {
 	*x = CordonHostRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[44]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3883,7 +4066,7 @@ func (x *CordonHostRequest) String() string {
 func (*CordonHostRequest) ProtoMessage() {}
 
 func (x *CordonHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[44]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3896,7 +4079,7 @@ func (x *CordonHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonHostRequest.ProtoReflect.Descriptor instead.
 func (*CordonHostRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{44}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *CordonHostRequest) GetHost() string {
@@ -3946,7 +4129,7 @@ type CordonHostResponse struct {
 
 func (x *CordonHostResponse) Reset() {
 	*x = CordonHostResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[45]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3958,7 +4141,7 @@ func (x *CordonHostResponse) String() string {
 func (*CordonHostResponse) ProtoMessage() {}
 
 func (x *CordonHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[45]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3971,7 +4154,7 @@ func (x *CordonHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonHostResponse.ProtoReflect.Descriptor instead.
 func (*CordonHostResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{45}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *CordonHostResponse) GetNodes() []*Node {
@@ -3998,7 +4181,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[46]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4010,7 +4193,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[46]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4023,7 +4206,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{46}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RemoveNodeRequest) GetNode() uint32 {
@@ -4051,7 +4234,7 @@ type AddNodeResponse struct {
 
 func (x *AddNodeResponse) Reset() {
 	*x = AddNodeResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[47]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4063,7 +4246,7 @@ func (x *AddNodeResponse) String() string {
 func (*AddNodeResponse) ProtoMessage() {}
 
 func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[47]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4076,7 +4259,7 @@ func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeResponse.ProtoReflect.Descriptor instead.
 func (*AddNodeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{47}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *AddNodeResponse) GetNode() *Node {
@@ -4104,7 +4287,7 @@ type SetNodeResponse struct {
 
 func (x *SetNodeResponse) Reset() {
 	*x = SetNodeResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[48]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4116,7 +4299,7 @@ func (x *SetNodeResponse) String() string {
 func (*SetNodeResponse) ProtoMessage() {}
 
 func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[48]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4129,7 +4312,7 @@ func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{48}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SetNodeResponse) GetNode() *Node {
@@ -4157,7 +4340,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[49]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4169,7 +4352,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[49]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4182,7 +4365,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{49}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RemoveNodeResponse) GetNode() *Node {
@@ -4263,7 +4446,7 @@ type Namespace struct {
 
 func (x *Namespace) Reset() {
 	*x = Namespace{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[50]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4275,7 +4458,7 @@ func (x *Namespace) String() string {
 func (*Namespace) ProtoMessage() {}
 
 func (x *Namespace) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[50]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4288,7 +4471,7 @@ func (x *Namespace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Namespace.ProtoReflect.Descriptor instead.
 func (*Namespace) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{50}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Namespace) GetName() string {
@@ -4453,7 +4636,7 @@ type ListNamespacesRequest struct {
 
 func (x *ListNamespacesRequest) Reset() {
 	*x = ListNamespacesRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[51]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4465,7 +4648,7 @@ func (x *ListNamespacesRequest) String() string {
 func (*ListNamespacesRequest) ProtoMessage() {}
 
 func (x *ListNamespacesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[51]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4478,7 +4661,7 @@ func (x *ListNamespacesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamespacesRequest.ProtoReflect.Descriptor instead.
 func (*ListNamespacesRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{51}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{54}
 }
 
 type ListNamespacesResponse struct {
@@ -4498,7 +4681,7 @@ type ListNamespacesResponse struct {
 
 func (x *ListNamespacesResponse) Reset() {
 	*x = ListNamespacesResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[52]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4510,7 +4693,7 @@ func (x *ListNamespacesResponse) String() string {
 func (*ListNamespacesResponse) ProtoMessage() {}
 
 func (x *ListNamespacesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[52]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4523,7 +4706,7 @@ func (x *ListNamespacesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamespacesResponse.ProtoReflect.Descriptor instead.
 func (*ListNamespacesResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{52}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListNamespacesResponse) GetNamespaces() []*Namespace {
@@ -4567,7 +4750,7 @@ type CreateNamespaceRequest struct {
 
 func (x *CreateNamespaceRequest) Reset() {
 	*x = CreateNamespaceRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[53]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4579,7 +4762,7 @@ func (x *CreateNamespaceRequest) String() string {
 func (*CreateNamespaceRequest) ProtoMessage() {}
 
 func (x *CreateNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[53]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4592,7 +4775,7 @@ func (x *CreateNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{53}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CreateNamespaceRequest) GetNamespace() *Namespace {
@@ -4674,7 +4857,7 @@ type SetNamespaceRequest struct {
 
 func (x *SetNamespaceRequest) Reset() {
 	*x = SetNamespaceRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[54]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4686,7 +4869,7 @@ func (x *SetNamespaceRequest) String() string {
 func (*SetNamespaceRequest) ProtoMessage() {}
 
 func (x *SetNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[54]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4699,7 +4882,7 @@ func (x *SetNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*SetNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{54}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SetNamespaceRequest) GetName() string {
@@ -4826,7 +5009,7 @@ type DeleteNamespaceRequest struct {
 
 func (x *DeleteNamespaceRequest) Reset() {
 	*x = DeleteNamespaceRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[55]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4838,7 +5021,7 @@ func (x *DeleteNamespaceRequest) String() string {
 func (*DeleteNamespaceRequest) ProtoMessage() {}
 
 func (x *DeleteNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[55]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4851,7 +5034,7 @@ func (x *DeleteNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{55}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DeleteNamespaceRequest) GetName() string {
@@ -4887,7 +5070,7 @@ type CreateNamespaceResponse struct {
 
 func (x *CreateNamespaceResponse) Reset() {
 	*x = CreateNamespaceResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[56]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4899,7 +5082,7 @@ func (x *CreateNamespaceResponse) String() string {
 func (*CreateNamespaceResponse) ProtoMessage() {}
 
 func (x *CreateNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[56]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4912,7 +5095,7 @@ func (x *CreateNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*CreateNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{56}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CreateNamespaceResponse) GetNamespace() *Namespace {
@@ -4948,7 +5131,7 @@ type SetNamespaceResponse struct {
 
 func (x *SetNamespaceResponse) Reset() {
 	*x = SetNamespaceResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[57]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4960,7 +5143,7 @@ func (x *SetNamespaceResponse) String() string {
 func (*SetNamespaceResponse) ProtoMessage() {}
 
 func (x *SetNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[57]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4973,7 +5156,7 @@ func (x *SetNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*SetNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{57}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SetNamespaceResponse) GetNamespace() *Namespace {
@@ -5009,7 +5192,7 @@ type DeleteNamespaceResponse struct {
 
 func (x *DeleteNamespaceResponse) Reset() {
 	*x = DeleteNamespaceResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[58]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5021,7 +5204,7 @@ func (x *DeleteNamespaceResponse) String() string {
 func (*DeleteNamespaceResponse) ProtoMessage() {}
 
 func (x *DeleteNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[58]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5034,7 +5217,7 @@ func (x *DeleteNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{58}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DeleteNamespaceResponse) GetNamespace() *Namespace {
@@ -5085,7 +5268,7 @@ type Planning struct {
 
 func (x *Planning) Reset() {
 	*x = Planning{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[59]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5097,7 +5280,7 @@ func (x *Planning) String() string {
 func (*Planning) ProtoMessage() {}
 
 func (x *Planning) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[59]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5110,7 +5293,7 @@ func (x *Planning) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Planning.ProtoReflect.Descriptor instead.
 func (*Planning) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{59}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Planning) GetPaused() []Planning_Policy {
@@ -5184,7 +5367,7 @@ type GetPlanningRequest struct {
 
 func (x *GetPlanningRequest) Reset() {
 	*x = GetPlanningRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[60]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5196,7 +5379,7 @@ func (x *GetPlanningRequest) String() string {
 func (*GetPlanningRequest) ProtoMessage() {}
 
 func (x *GetPlanningRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[60]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5209,7 +5392,7 @@ func (x *GetPlanningRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlanningRequest.ProtoReflect.Descriptor instead.
 func (*GetPlanningRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{60}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{63}
 }
 
 type SetPlanningRequest struct {
@@ -5225,7 +5408,7 @@ type SetPlanningRequest struct {
 
 func (x *SetPlanningRequest) Reset() {
 	*x = SetPlanningRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[61]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5237,7 +5420,7 @@ func (x *SetPlanningRequest) String() string {
 func (*SetPlanningRequest) ProtoMessage() {}
 
 func (x *SetPlanningRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[61]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5250,7 +5433,7 @@ func (x *SetPlanningRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanningRequest.ProtoReflect.Descriptor instead.
 func (*SetPlanningRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{61}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *SetPlanningRequest) GetPause() []Planning_Policy {
@@ -5290,7 +5473,7 @@ type GetPlanningResponse struct {
 
 func (x *GetPlanningResponse) Reset() {
 	*x = GetPlanningResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[62]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5302,7 +5485,7 @@ func (x *GetPlanningResponse) String() string {
 func (*GetPlanningResponse) ProtoMessage() {}
 
 func (x *GetPlanningResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[62]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5315,7 +5498,7 @@ func (x *GetPlanningResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlanningResponse.ProtoReflect.Descriptor instead.
 func (*GetPlanningResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{62}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GetPlanningResponse) GetPlanning() *Planning {
@@ -5334,7 +5517,7 @@ type SetPlanningResponse struct {
 
 func (x *SetPlanningResponse) Reset() {
 	*x = SetPlanningResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[63]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5346,7 +5529,7 @@ func (x *SetPlanningResponse) String() string {
 func (*SetPlanningResponse) ProtoMessage() {}
 
 func (x *SetPlanningResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[63]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5359,7 +5542,7 @@ func (x *SetPlanningResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanningResponse.ProtoReflect.Descriptor instead.
 func (*SetPlanningResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{63}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *SetPlanningResponse) GetPlanning() *Planning {
@@ -5377,7 +5560,7 @@ type ExplainPlanningRequest struct {
 
 func (x *ExplainPlanningRequest) Reset() {
 	*x = ExplainPlanningRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[64]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5389,7 +5572,7 @@ func (x *ExplainPlanningRequest) String() string {
 func (*ExplainPlanningRequest) ProtoMessage() {}
 
 func (x *ExplainPlanningRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[64]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5402,7 +5585,7 @@ func (x *ExplainPlanningRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPlanningRequest.ProtoReflect.Descriptor instead.
 func (*ExplainPlanningRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{64}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{67}
 }
 
 type ExplainPlanningResponse struct {
@@ -5417,7 +5600,7 @@ type ExplainPlanningResponse struct {
 
 func (x *ExplainPlanningResponse) Reset() {
 	*x = ExplainPlanningResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[65]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5429,7 +5612,7 @@ func (x *ExplainPlanningResponse) String() string {
 func (*ExplainPlanningResponse) ProtoMessage() {}
 
 func (x *ExplainPlanningResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[65]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5442,7 +5625,7 @@ func (x *ExplainPlanningResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPlanningResponse.ProtoReflect.Descriptor instead.
 func (*ExplainPlanningResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{65}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ExplainPlanningResponse) GetProposals() []*Proposal {
@@ -5474,7 +5657,7 @@ type Proposal struct {
 
 func (x *Proposal) Reset() {
 	*x = Proposal{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[66]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5486,7 +5669,7 @@ func (x *Proposal) String() string {
 func (*Proposal) ProtoMessage() {}
 
 func (x *Proposal) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[66]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5499,7 +5682,7 @@ func (x *Proposal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Proposal.ProtoReflect.Descriptor instead.
 func (*Proposal) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{66}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Proposal) GetPolicy() Planning_Policy {
@@ -5545,7 +5728,7 @@ type GetUpgradeRequest struct {
 
 func (x *GetUpgradeRequest) Reset() {
 	*x = GetUpgradeRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[67]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5557,7 +5740,7 @@ func (x *GetUpgradeRequest) String() string {
 func (*GetUpgradeRequest) ProtoMessage() {}
 
 func (x *GetUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[67]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5570,7 +5753,7 @@ func (x *GetUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*GetUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{67}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{70}
 }
 
 type GetUpgradeResponse struct {
@@ -5582,7 +5765,7 @@ type GetUpgradeResponse struct {
 
 func (x *GetUpgradeResponse) Reset() {
 	*x = GetUpgradeResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[68]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5594,7 +5777,7 @@ func (x *GetUpgradeResponse) String() string {
 func (*GetUpgradeResponse) ProtoMessage() {}
 
 func (x *GetUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[68]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5607,7 +5790,7 @@ func (x *GetUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*GetUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{68}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *GetUpgradeResponse) GetUpgrade() *Upgrade {
@@ -5625,7 +5808,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[69]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5637,7 +5820,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[69]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5650,7 +5833,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{69}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{72}
 }
 
 type FinalizeUpgradeResponse struct {
@@ -5665,7 +5848,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[70]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5677,7 +5860,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[70]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5690,7 +5873,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{70}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *FinalizeUpgradeResponse) GetUpgrade() *Upgrade {
@@ -5729,7 +5912,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[71]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5741,7 +5924,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[71]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5754,7 +5937,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{71}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Upgrade) GetActiveLevel() uint32 {
@@ -5823,7 +6006,7 @@ type UpgradeNode struct {
 
 func (x *UpgradeNode) Reset() {
 	*x = UpgradeNode{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[72]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5835,7 +6018,7 @@ func (x *UpgradeNode) String() string {
 func (*UpgradeNode) ProtoMessage() {}
 
 func (x *UpgradeNode) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[72]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5848,7 +6031,7 @@ func (x *UpgradeNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeNode.ProtoReflect.Descriptor instead.
 func (*UpgradeNode) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{72}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *UpgradeNode) GetId() uint32 {
@@ -5903,7 +6086,7 @@ type ListReplicasResponse_Figures struct {
 
 func (x *ListReplicasResponse_Figures) Reset() {
 	*x = ListReplicasResponse_Figures{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[76]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5915,7 +6098,7 @@ func (x *ListReplicasResponse_Figures) String() string {
 func (*ListReplicasResponse_Figures) ProtoMessage() {}
 
 func (x *ListReplicasResponse_Figures) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[76]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5928,7 +6111,7 @@ func (x *ListReplicasResponse_Figures) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReplicasResponse_Figures.ProtoReflect.Descriptor instead.
 func (*ListReplicasResponse_Figures) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{7, 1}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{8, 1}
 }
 
 func (x *ListReplicasResponse_Figures) GetNamespaces() map[string]*NodeFigures {
@@ -5952,7 +6135,7 @@ type NamespaceCounts_Refusals struct {
 
 func (x *NamespaceCounts_Refusals) Reset() {
 	*x = NamespaceCounts_Refusals{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[79]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5964,7 +6147,7 @@ func (x *NamespaceCounts_Refusals) String() string {
 func (*NamespaceCounts_Refusals) ProtoMessage() {}
 
 func (x *NamespaceCounts_Refusals) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[79]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5977,7 +6160,7 @@ func (x *NamespaceCounts_Refusals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamespaceCounts_Refusals.ProtoReflect.Descriptor instead.
 func (*NamespaceCounts_Refusals) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{16, 0}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{17, 0}
 }
 
 func (x *NamespaceCounts_Refusals) GetReason() string {
@@ -6016,7 +6199,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x10ListNodesRequest\"X\n" +
 	"\x11ListNodesResponse\x12'\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x11.holdfast.v1.NodeR\x05nodes\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\xef\b\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\xa4\t\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
@@ -6051,7 +6234,8 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x0fdisk_free_bytes\x18\x1c \x01(\x04H\x00R\rdiskFreeBytes\x88\x01\x01\x12\x12\n" +
 	"\x04disk\x18\x1d \x01(\tR\x04disk\x12.\n" +
 	"\x04runs\x18\x1e \x01(\v2\x15.holdfast.v1.NodeRunsH\x01R\x04runs\x88\x01\x01\x12\x1a\n" +
-	"\breplaced\x18\x1f \x01(\bR\breplaced\x1a9\n" +
+	"\breplaced\x18\x1f \x01(\bR\breplaced\x123\n" +
+	"\tobstacles\x18  \x03(\v2\x15.holdfast.v1.ObstacleR\tobstacles\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"<\n" +
@@ -6061,7 +6245,11 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"STATE_DOWN\x10\x02B\x12\n" +
 	"\x10_disk_free_bytesB\a\n" +
-	"\x05_runs\"]\n" +
+	"\x05_runs\"=\n" +
+	"\bObstacle\x12\x12\n" +
+	"\x04text\x18\x01 \x01(\tR\x04text\x12\x1d\n" +
+	"\n" +
+	"is_lasting\x18\x02 \x01(\bR\tisLasting\"]\n" +
 	"\bNodeRuns\x12\x1b\n" +
 	"\tuptime_ms\x18\x01 \x01(\x04R\buptimeMs\x12\x1a\n" +
 	"\brestarts\x18\x02 \x01(\x04R\brestarts\x12\x18\n" +
@@ -6216,9 +6404,10 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x17\n" +
 	"\ato_node\x18\x02 \x01(\rR\x06toNode\x12\x1d\n" +
 	"\n" +
-	"timeout_ms\x18\x03 \x01(\rR\ttimeoutMs\"0\n" +
+	"timeout_ms\x18\x03 \x01(\rR\ttimeoutMs\"F\n" +
 	"\x16TransferLeaderResponse\x12\x16\n" +
-	"\x06leader\x18\x01 \x01(\rR\x06leader\"/\n" +
+	"\x06leader\x18\x01 \x01(\rR\x06leader\x12\x14\n" +
+	"\x05group\x18\x02 \x01(\x04R\x05group\"/\n" +
 	"\x0fWatchMapRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\"Z\n" +
 	"\x10WatchMapResponse\x12\x1d\n" +
@@ -6243,7 +6432,13 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x05nodes\x18\x02 \x03(\rR\x05nodes\x12\x1b\n" +
 	"\tfrom_node\x18\x03 \x01(\rR\bfromNode\x12\x17\n" +
 	"\ato_node\x18\x04 \x01(\rR\x06toNode\x12\x17\n" +
-	"\adry_run\x18\x05 \x01(\bR\x06dryRun\">\n" +
+	"\adry_run\x18\x05 \x01(\bR\x06dryRun\",\n" +
+	"\x14GetSuccessorsRequest\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\x04R\x05group\"\x8e\x01\n" +
+	"\x15GetSuccessorsResponse\x12*\n" +
+	"\x06shards\x18\x01 \x03(\v2\x12.holdfast.v1.ShardR\x06shards\x12 \n" +
+	"\vexplanation\x18\x02 \x01(\tR\vexplanation\x12'\n" +
+	"\x05plans\x18\x03 \x03(\v2\x11.holdfast.v1.PlanR\x05plans\">\n" +
 	"\x10ListPlansRequest\x12\x14\n" +
 	"\x05ended\x18\x01 \x01(\bR\x05ended\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"<\n" +
@@ -6532,7 +6727,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\rprogram_level\x18\x05 \x01(\rH\x00R\fprogramLevel\x88\x01\x01\x12&\n" +
 	"\fstored_level\x18\x06 \x01(\rH\x01R\vstoredLevel\x88\x01\x01B\x10\n" +
 	"\x0e_program_levelB\x0f\n" +
-	"\r_stored_level2\xe0\x12\n" +
+	"\r_stored_level2\xb8\x13\n" +
 	"\tPlacement\x12A\n" +
 	"\x06GetMap\x12\x1a.holdfast.v1.GetMapRequest\x1a\x1b.holdfast.v1.GetMapResponse\x12J\n" +
 	"\tListNodes\x12\x1d.holdfast.v1.ListNodesRequest\x1a\x1e.holdfast.v1.ListNodesResponse\x12S\n" +
@@ -6545,7 +6740,8 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"SplitShard\x12\x1e.holdfast.v1.SplitShardRequest\x1a\x1f.holdfast.v1.SplitShardResponse\x12P\n" +
 	"\vMergeShards\x12\x1f.holdfast.v1.MergeShardsRequest\x1a .holdfast.v1.MergeShardsResponse\x12J\n" +
-	"\tMoveShard\x12\x1d.holdfast.v1.MoveShardRequest\x1a\x1e.holdfast.v1.MoveShardResponse\x12J\n" +
+	"\tMoveShard\x12\x1d.holdfast.v1.MoveShardRequest\x1a\x1e.holdfast.v1.MoveShardResponse\x12V\n" +
+	"\rGetSuccessors\x12!.holdfast.v1.GetSuccessorsRequest\x1a\".holdfast.v1.GetSuccessorsResponse\x12J\n" +
 	"\tListPlans\x12\x1d.holdfast.v1.ListPlansRequest\x1a\x1e.holdfast.v1.ListPlansResponse\x12D\n" +
 	"\aGetPlan\x12\x1b.holdfast.v1.GetPlanRequest\x1a\x1c.holdfast.v1.GetPlanResponse\x12M\n" +
 	"\n" +
@@ -6583,7 +6779,7 @@ func file_holdfast_v1_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_holdfast_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 85)
+var file_holdfast_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
 var file_holdfast_v1_placement_proto_goTypes = []any{
 	(Node_State)(0),                      // 0: holdfast.v1.Node.State
 	(ListReplicasRequest_Digests)(0),     // 1: holdfast.v1.ListReplicasRequest.Digests
@@ -6597,235 +6793,243 @@ var file_holdfast_v1_placement_proto_goTypes = []any{
 	(*ListNodesRequest)(nil),             // 9: holdfast.v1.ListNodesRequest
 	(*ListNodesResponse)(nil),            // 10: holdfast.v1.ListNodesResponse
 	(*Node)(nil),                         // 11: holdfast.v1.Node
-	(*NodeRuns)(nil),                     // 12: holdfast.v1.NodeRuns
-	(*ListReplicasRequest)(nil),          // 13: holdfast.v1.ListReplicasRequest
-	(*ListReplicasResponse)(nil),         // 14: holdfast.v1.ListReplicasResponse
-	(*ReplicaStatus)(nil),                // 15: holdfast.v1.ReplicaStatus
-	(*ListHotKeysRequest)(nil),           // 16: holdfast.v1.ListHotKeysRequest
-	(*ListHotKeysResponse)(nil),          // 17: holdfast.v1.ListHotKeysResponse
-	(*HotKey)(nil),                       // 18: holdfast.v1.HotKey
-	(*GetNamespaceFiguresRequest)(nil),   // 19: holdfast.v1.GetNamespaceFiguresRequest
-	(*GetNamespaceFiguresResponse)(nil),  // 20: holdfast.v1.GetNamespaceFiguresResponse
-	(*NodeFigures)(nil),                  // 21: holdfast.v1.NodeFigures
-	(*IndexFigures)(nil),                 // 22: holdfast.v1.IndexFigures
-	(*NamespaceCounts)(nil),              // 23: holdfast.v1.NamespaceCounts
-	(*GetReadSampleRequest)(nil),         // 24: holdfast.v1.GetReadSampleRequest
-	(*GetReadSampleResponse)(nil),        // 25: holdfast.v1.GetReadSampleResponse
-	(*SampleChunk)(nil),                  // 26: holdfast.v1.SampleChunk
-	(*SampledShard)(nil),                 // 27: holdfast.v1.SampledShard
-	(*TransferLeaderRequest)(nil),        // 28: holdfast.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),       // 29: holdfast.v1.TransferLeaderResponse
-	(*WatchMapRequest)(nil),              // 30: holdfast.v1.WatchMapRequest
-	(*WatchMapResponse)(nil),             // 31: holdfast.v1.WatchMapResponse
-	(*SplitShardRequest)(nil),            // 32: holdfast.v1.SplitShardRequest
-	(*MergeShardsRequest)(nil),           // 33: holdfast.v1.MergeShardsRequest
-	(*MoveShardRequest)(nil),             // 34: holdfast.v1.MoveShardRequest
-	(*ListPlansRequest)(nil),             // 35: holdfast.v1.ListPlansRequest
-	(*ListPlansResponse)(nil),            // 36: holdfast.v1.ListPlansResponse
-	(*GetPlanRequest)(nil),               // 37: holdfast.v1.GetPlanRequest
-	(*CancelPlanRequest)(nil),            // 38: holdfast.v1.CancelPlanRequest
-	(*SplitShardResponse)(nil),           // 39: holdfast.v1.SplitShardResponse
-	(*MergeShardsResponse)(nil),          // 40: holdfast.v1.MergeShardsResponse
-	(*MoveShardResponse)(nil),            // 41: holdfast.v1.MoveShardResponse
-	(*GetPlanResponse)(nil),              // 42: holdfast.v1.GetPlanResponse
-	(*CancelPlanResponse)(nil),           // 43: holdfast.v1.CancelPlanResponse
-	(*Plan)(nil),                         // 44: holdfast.v1.Plan
-	(*InitClusterRequest)(nil),           // 45: holdfast.v1.InitClusterRequest
-	(*InitClusterResponse)(nil),          // 46: holdfast.v1.InitClusterResponse
-	(*JoinClusterRequest)(nil),           // 47: holdfast.v1.JoinClusterRequest
-	(*JoinClusterResponse)(nil),          // 48: holdfast.v1.JoinClusterResponse
-	(*AddNodeRequest)(nil),               // 49: holdfast.v1.AddNodeRequest
-	(*SetNodeRequest)(nil),               // 50: holdfast.v1.SetNodeRequest
-	(*CordonHostRequest)(nil),            // 51: holdfast.v1.CordonHostRequest
-	(*CordonHostResponse)(nil),           // 52: holdfast.v1.CordonHostResponse
-	(*RemoveNodeRequest)(nil),            // 53: holdfast.v1.RemoveNodeRequest
-	(*AddNodeResponse)(nil),              // 54: holdfast.v1.AddNodeResponse
-	(*SetNodeResponse)(nil),              // 55: holdfast.v1.SetNodeResponse
-	(*RemoveNodeResponse)(nil),           // 56: holdfast.v1.RemoveNodeResponse
-	(*Namespace)(nil),                    // 57: holdfast.v1.Namespace
-	(*ListNamespacesRequest)(nil),        // 58: holdfast.v1.ListNamespacesRequest
-	(*ListNamespacesResponse)(nil),       // 59: holdfast.v1.ListNamespacesResponse
-	(*CreateNamespaceRequest)(nil),       // 60: holdfast.v1.CreateNamespaceRequest
-	(*SetNamespaceRequest)(nil),          // 61: holdfast.v1.SetNamespaceRequest
-	(*DeleteNamespaceRequest)(nil),       // 62: holdfast.v1.DeleteNamespaceRequest
-	(*CreateNamespaceResponse)(nil),      // 63: holdfast.v1.CreateNamespaceResponse
-	(*SetNamespaceResponse)(nil),         // 64: holdfast.v1.SetNamespaceResponse
-	(*DeleteNamespaceResponse)(nil),      // 65: holdfast.v1.DeleteNamespaceResponse
-	(*Planning)(nil),                     // 66: holdfast.v1.Planning
-	(*GetPlanningRequest)(nil),           // 67: holdfast.v1.GetPlanningRequest
-	(*SetPlanningRequest)(nil),           // 68: holdfast.v1.SetPlanningRequest
-	(*GetPlanningResponse)(nil),          // 69: holdfast.v1.GetPlanningResponse
-	(*SetPlanningResponse)(nil),          // 70: holdfast.v1.SetPlanningResponse
-	(*ExplainPlanningRequest)(nil),       // 71: holdfast.v1.ExplainPlanningRequest
-	(*ExplainPlanningResponse)(nil),      // 72: holdfast.v1.ExplainPlanningResponse
-	(*Proposal)(nil),                     // 73: holdfast.v1.Proposal
-	(*GetUpgradeRequest)(nil),            // 74: holdfast.v1.GetUpgradeRequest
-	(*GetUpgradeResponse)(nil),           // 75: holdfast.v1.GetUpgradeResponse
-	(*FinalizeUpgradeRequest)(nil),       // 76: holdfast.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil),      // 77: holdfast.v1.FinalizeUpgradeResponse
-	(*Upgrade)(nil),                      // 78: holdfast.v1.Upgrade
-	(*UpgradeNode)(nil),                  // 79: holdfast.v1.UpgradeNode
-	nil,                                  // 80: holdfast.v1.Node.LabelsEntry
-	nil,                                  // 81: holdfast.v1.ListReplicasRequest.DigestAtEntry
-	nil,                                  // 82: holdfast.v1.ListReplicasResponse.OwnProblemsEntry
-	(*ListReplicasResponse_Figures)(nil), // 83: holdfast.v1.ListReplicasResponse.Figures
-	nil,                                  // 84: holdfast.v1.ListReplicasResponse.MirrorAgesSEntry
-	nil,                                  // 85: holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry
-	(*NamespaceCounts_Refusals)(nil),     // 86: holdfast.v1.NamespaceCounts.Refusals
-	nil,                                  // 87: holdfast.v1.NamespaceCounts.EvictionsByCauseEntry
-	nil,                                  // 88: holdfast.v1.SampleChunk.ShardsEntry
-	nil,                                  // 89: holdfast.v1.JoinClusterRequest.LabelsEntry
-	nil,                                  // 90: holdfast.v1.AddNodeRequest.LabelsEntry
-	nil,                                  // 91: holdfast.v1.SetNodeRequest.SetLabelsEntry
-	(*ShardMap)(nil),                     // 92: holdfast.v1.ShardMap
-	(*Shard)(nil),                        // 93: holdfast.v1.Shard
-	(*Replica)(nil),                      // 94: holdfast.v1.Replica
-	(*NamespaceLimits)(nil),              // 95: holdfast.v1.NamespaceLimits
-	(*Consumer)(nil),                     // 96: holdfast.v1.Consumer
-	(*Mirror)(nil),                       // 97: holdfast.v1.Mirror
-	(*DeviceRules)(nil),                  // 98: holdfast.v1.DeviceRules
-	(*IndexedPaths)(nil),                 // 99: holdfast.v1.IndexedPaths
+	(*Obstacle)(nil),                     // 12: holdfast.v1.Obstacle
+	(*NodeRuns)(nil),                     // 13: holdfast.v1.NodeRuns
+	(*ListReplicasRequest)(nil),          // 14: holdfast.v1.ListReplicasRequest
+	(*ListReplicasResponse)(nil),         // 15: holdfast.v1.ListReplicasResponse
+	(*ReplicaStatus)(nil),                // 16: holdfast.v1.ReplicaStatus
+	(*ListHotKeysRequest)(nil),           // 17: holdfast.v1.ListHotKeysRequest
+	(*ListHotKeysResponse)(nil),          // 18: holdfast.v1.ListHotKeysResponse
+	(*HotKey)(nil),                       // 19: holdfast.v1.HotKey
+	(*GetNamespaceFiguresRequest)(nil),   // 20: holdfast.v1.GetNamespaceFiguresRequest
+	(*GetNamespaceFiguresResponse)(nil),  // 21: holdfast.v1.GetNamespaceFiguresResponse
+	(*NodeFigures)(nil),                  // 22: holdfast.v1.NodeFigures
+	(*IndexFigures)(nil),                 // 23: holdfast.v1.IndexFigures
+	(*NamespaceCounts)(nil),              // 24: holdfast.v1.NamespaceCounts
+	(*GetReadSampleRequest)(nil),         // 25: holdfast.v1.GetReadSampleRequest
+	(*GetReadSampleResponse)(nil),        // 26: holdfast.v1.GetReadSampleResponse
+	(*SampleChunk)(nil),                  // 27: holdfast.v1.SampleChunk
+	(*SampledShard)(nil),                 // 28: holdfast.v1.SampledShard
+	(*TransferLeaderRequest)(nil),        // 29: holdfast.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),       // 30: holdfast.v1.TransferLeaderResponse
+	(*WatchMapRequest)(nil),              // 31: holdfast.v1.WatchMapRequest
+	(*WatchMapResponse)(nil),             // 32: holdfast.v1.WatchMapResponse
+	(*SplitShardRequest)(nil),            // 33: holdfast.v1.SplitShardRequest
+	(*MergeShardsRequest)(nil),           // 34: holdfast.v1.MergeShardsRequest
+	(*MoveShardRequest)(nil),             // 35: holdfast.v1.MoveShardRequest
+	(*GetSuccessorsRequest)(nil),         // 36: holdfast.v1.GetSuccessorsRequest
+	(*GetSuccessorsResponse)(nil),        // 37: holdfast.v1.GetSuccessorsResponse
+	(*ListPlansRequest)(nil),             // 38: holdfast.v1.ListPlansRequest
+	(*ListPlansResponse)(nil),            // 39: holdfast.v1.ListPlansResponse
+	(*GetPlanRequest)(nil),               // 40: holdfast.v1.GetPlanRequest
+	(*CancelPlanRequest)(nil),            // 41: holdfast.v1.CancelPlanRequest
+	(*SplitShardResponse)(nil),           // 42: holdfast.v1.SplitShardResponse
+	(*MergeShardsResponse)(nil),          // 43: holdfast.v1.MergeShardsResponse
+	(*MoveShardResponse)(nil),            // 44: holdfast.v1.MoveShardResponse
+	(*GetPlanResponse)(nil),              // 45: holdfast.v1.GetPlanResponse
+	(*CancelPlanResponse)(nil),           // 46: holdfast.v1.CancelPlanResponse
+	(*Plan)(nil),                         // 47: holdfast.v1.Plan
+	(*InitClusterRequest)(nil),           // 48: holdfast.v1.InitClusterRequest
+	(*InitClusterResponse)(nil),          // 49: holdfast.v1.InitClusterResponse
+	(*JoinClusterRequest)(nil),           // 50: holdfast.v1.JoinClusterRequest
+	(*JoinClusterResponse)(nil),          // 51: holdfast.v1.JoinClusterResponse
+	(*AddNodeRequest)(nil),               // 52: holdfast.v1.AddNodeRequest
+	(*SetNodeRequest)(nil),               // 53: holdfast.v1.SetNodeRequest
+	(*CordonHostRequest)(nil),            // 54: holdfast.v1.CordonHostRequest
+	(*CordonHostResponse)(nil),           // 55: holdfast.v1.CordonHostResponse
+	(*RemoveNodeRequest)(nil),            // 56: holdfast.v1.RemoveNodeRequest
+	(*AddNodeResponse)(nil),              // 57: holdfast.v1.AddNodeResponse
+	(*SetNodeResponse)(nil),              // 58: holdfast.v1.SetNodeResponse
+	(*RemoveNodeResponse)(nil),           // 59: holdfast.v1.RemoveNodeResponse
+	(*Namespace)(nil),                    // 60: holdfast.v1.Namespace
+	(*ListNamespacesRequest)(nil),        // 61: holdfast.v1.ListNamespacesRequest
+	(*ListNamespacesResponse)(nil),       // 62: holdfast.v1.ListNamespacesResponse
+	(*CreateNamespaceRequest)(nil),       // 63: holdfast.v1.CreateNamespaceRequest
+	(*SetNamespaceRequest)(nil),          // 64: holdfast.v1.SetNamespaceRequest
+	(*DeleteNamespaceRequest)(nil),       // 65: holdfast.v1.DeleteNamespaceRequest
+	(*CreateNamespaceResponse)(nil),      // 66: holdfast.v1.CreateNamespaceResponse
+	(*SetNamespaceResponse)(nil),         // 67: holdfast.v1.SetNamespaceResponse
+	(*DeleteNamespaceResponse)(nil),      // 68: holdfast.v1.DeleteNamespaceResponse
+	(*Planning)(nil),                     // 69: holdfast.v1.Planning
+	(*GetPlanningRequest)(nil),           // 70: holdfast.v1.GetPlanningRequest
+	(*SetPlanningRequest)(nil),           // 71: holdfast.v1.SetPlanningRequest
+	(*GetPlanningResponse)(nil),          // 72: holdfast.v1.GetPlanningResponse
+	(*SetPlanningResponse)(nil),          // 73: holdfast.v1.SetPlanningResponse
+	(*ExplainPlanningRequest)(nil),       // 74: holdfast.v1.ExplainPlanningRequest
+	(*ExplainPlanningResponse)(nil),      // 75: holdfast.v1.ExplainPlanningResponse
+	(*Proposal)(nil),                     // 76: holdfast.v1.Proposal
+	(*GetUpgradeRequest)(nil),            // 77: holdfast.v1.GetUpgradeRequest
+	(*GetUpgradeResponse)(nil),           // 78: holdfast.v1.GetUpgradeResponse
+	(*FinalizeUpgradeRequest)(nil),       // 79: holdfast.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil),      // 80: holdfast.v1.FinalizeUpgradeResponse
+	(*Upgrade)(nil),                      // 81: holdfast.v1.Upgrade
+	(*UpgradeNode)(nil),                  // 82: holdfast.v1.UpgradeNode
+	nil,                                  // 83: holdfast.v1.Node.LabelsEntry
+	nil,                                  // 84: holdfast.v1.ListReplicasRequest.DigestAtEntry
+	nil,                                  // 85: holdfast.v1.ListReplicasResponse.OwnProblemsEntry
+	(*ListReplicasResponse_Figures)(nil), // 86: holdfast.v1.ListReplicasResponse.Figures
+	nil,                                  // 87: holdfast.v1.ListReplicasResponse.MirrorAgesSEntry
+	nil,                                  // 88: holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry
+	(*NamespaceCounts_Refusals)(nil),     // 89: holdfast.v1.NamespaceCounts.Refusals
+	nil,                                  // 90: holdfast.v1.NamespaceCounts.EvictionsByCauseEntry
+	nil,                                  // 91: holdfast.v1.SampleChunk.ShardsEntry
+	nil,                                  // 92: holdfast.v1.JoinClusterRequest.LabelsEntry
+	nil,                                  // 93: holdfast.v1.AddNodeRequest.LabelsEntry
+	nil,                                  // 94: holdfast.v1.SetNodeRequest.SetLabelsEntry
+	(*ShardMap)(nil),                     // 95: holdfast.v1.ShardMap
+	(*Shard)(nil),                        // 96: holdfast.v1.Shard
+	(*Replica)(nil),                      // 97: holdfast.v1.Replica
+	(*NamespaceLimits)(nil),              // 98: holdfast.v1.NamespaceLimits
+	(*Consumer)(nil),                     // 99: holdfast.v1.Consumer
+	(*Mirror)(nil),                       // 100: holdfast.v1.Mirror
+	(*DeviceRules)(nil),                  // 101: holdfast.v1.DeviceRules
+	(*IndexedPaths)(nil),                 // 102: holdfast.v1.IndexedPaths
 }
 var file_holdfast_v1_placement_proto_depIdxs = []int32{
-	92,  // 0: holdfast.v1.GetMapResponse.map:type_name -> holdfast.v1.ShardMap
-	93,  // 1: holdfast.v1.GetMapResponse.placement:type_name -> holdfast.v1.Shard
+	95,  // 0: holdfast.v1.GetMapResponse.map:type_name -> holdfast.v1.ShardMap
+	96,  // 1: holdfast.v1.GetMapResponse.placement:type_name -> holdfast.v1.Shard
 	11,  // 2: holdfast.v1.ListNodesResponse.nodes:type_name -> holdfast.v1.Node
 	0,   // 3: holdfast.v1.Node.state:type_name -> holdfast.v1.Node.State
-	80,  // 4: holdfast.v1.Node.labels:type_name -> holdfast.v1.Node.LabelsEntry
-	12,  // 5: holdfast.v1.Node.runs:type_name -> holdfast.v1.NodeRuns
-	1,   // 6: holdfast.v1.ListReplicasRequest.digests:type_name -> holdfast.v1.ListReplicasRequest.Digests
-	81,  // 7: holdfast.v1.ListReplicasRequest.digest_at:type_name -> holdfast.v1.ListReplicasRequest.DigestAtEntry
-	15,  // 8: holdfast.v1.ListReplicasResponse.replicas:type_name -> holdfast.v1.ReplicaStatus
-	15,  // 9: holdfast.v1.ListReplicasResponse.placement:type_name -> holdfast.v1.ReplicaStatus
-	82,  // 10: holdfast.v1.ListReplicasResponse.own_problems:type_name -> holdfast.v1.ListReplicasResponse.OwnProblemsEntry
-	83,  // 11: holdfast.v1.ListReplicasResponse.figures:type_name -> holdfast.v1.ListReplicasResponse.Figures
-	18,  // 12: holdfast.v1.ListReplicasResponse.hot_keys:type_name -> holdfast.v1.HotKey
-	84,  // 13: holdfast.v1.ListReplicasResponse.mirror_ages_s:type_name -> holdfast.v1.ListReplicasResponse.MirrorAgesSEntry
-	12,  // 14: holdfast.v1.ListReplicasResponse.runs:type_name -> holdfast.v1.NodeRuns
-	93,  // 15: holdfast.v1.ReplicaStatus.shard:type_name -> holdfast.v1.Shard
-	2,   // 16: holdfast.v1.ReplicaStatus.role:type_name -> holdfast.v1.ReplicaStatus.Role
-	18,  // 17: holdfast.v1.ListHotKeysResponse.keys:type_name -> holdfast.v1.HotKey
-	21,  // 18: holdfast.v1.GetNamespaceFiguresResponse.nodes:type_name -> holdfast.v1.NodeFigures
-	23,  // 19: holdfast.v1.NodeFigures.total:type_name -> holdfast.v1.NamespaceCounts
-	23,  // 20: holdfast.v1.NodeFigures.earlier:type_name -> holdfast.v1.NamespaceCounts
-	22,  // 21: holdfast.v1.NodeFigures.index:type_name -> holdfast.v1.IndexFigures
-	86,  // 22: holdfast.v1.NamespaceCounts.refusals:type_name -> holdfast.v1.NamespaceCounts.Refusals
-	87,  // 23: holdfast.v1.NamespaceCounts.evictions_by_cause:type_name -> holdfast.v1.NamespaceCounts.EvictionsByCauseEntry
-	26,  // 24: holdfast.v1.GetReadSampleResponse.chunks:type_name -> holdfast.v1.SampleChunk
-	88,  // 25: holdfast.v1.SampleChunk.shards:type_name -> holdfast.v1.SampleChunk.ShardsEntry
-	92,  // 26: holdfast.v1.WatchMapResponse.map:type_name -> holdfast.v1.ShardMap
-	44,  // 27: holdfast.v1.ListPlansResponse.plans:type_name -> holdfast.v1.Plan
-	44,  // 28: holdfast.v1.SplitShardResponse.plan:type_name -> holdfast.v1.Plan
-	44,  // 29: holdfast.v1.MergeShardsResponse.plan:type_name -> holdfast.v1.Plan
-	44,  // 30: holdfast.v1.MoveShardResponse.plan:type_name -> holdfast.v1.Plan
-	44,  // 31: holdfast.v1.GetPlanResponse.plan:type_name -> holdfast.v1.Plan
-	44,  // 32: holdfast.v1.CancelPlanResponse.plan:type_name -> holdfast.v1.Plan
-	3,   // 33: holdfast.v1.Plan.kind:type_name -> holdfast.v1.Plan.Kind
-	4,   // 34: holdfast.v1.Plan.phase:type_name -> holdfast.v1.Plan.Phase
-	93,  // 35: holdfast.v1.Plan.sources:type_name -> holdfast.v1.Shard
-	93,  // 36: holdfast.v1.Plan.targets:type_name -> holdfast.v1.Shard
-	89,  // 37: holdfast.v1.JoinClusterRequest.labels:type_name -> holdfast.v1.JoinClusterRequest.LabelsEntry
-	11,  // 38: holdfast.v1.JoinClusterResponse.nodes:type_name -> holdfast.v1.Node
-	92,  // 39: holdfast.v1.JoinClusterResponse.map:type_name -> holdfast.v1.ShardMap
-	94,  // 40: holdfast.v1.JoinClusterResponse.placement:type_name -> holdfast.v1.Replica
-	90,  // 41: holdfast.v1.AddNodeRequest.labels:type_name -> holdfast.v1.AddNodeRequest.LabelsEntry
-	91,  // 42: holdfast.v1.SetNodeRequest.set_labels:type_name -> holdfast.v1.SetNodeRequest.SetLabelsEntry
-	11,  // 43: holdfast.v1.CordonHostResponse.nodes:type_name -> holdfast.v1.Node
-	11,  // 44: holdfast.v1.AddNodeResponse.node:type_name -> holdfast.v1.Node
-	11,  // 45: holdfast.v1.SetNodeResponse.node:type_name -> holdfast.v1.Node
-	11,  // 46: holdfast.v1.RemoveNodeResponse.node:type_name -> holdfast.v1.Node
-	5,   // 47: holdfast.v1.Namespace.eviction:type_name -> holdfast.v1.Namespace.Eviction
-	95,  // 48: holdfast.v1.Namespace.limits:type_name -> holdfast.v1.NamespaceLimits
-	96,  // 49: holdfast.v1.Namespace.consumers:type_name -> holdfast.v1.Consumer
-	97,  // 50: holdfast.v1.Namespace.mirror:type_name -> holdfast.v1.Mirror
-	98,  // 51: holdfast.v1.Namespace.device_rules:type_name -> holdfast.v1.DeviceRules
-	57,  // 52: holdfast.v1.ListNamespacesResponse.namespaces:type_name -> holdfast.v1.Namespace
-	57,  // 53: holdfast.v1.CreateNamespaceRequest.namespace:type_name -> holdfast.v1.Namespace
-	5,   // 54: holdfast.v1.SetNamespaceRequest.eviction:type_name -> holdfast.v1.Namespace.Eviction
-	95,  // 55: holdfast.v1.SetNamespaceRequest.limits:type_name -> holdfast.v1.NamespaceLimits
-	96,  // 56: holdfast.v1.SetNamespaceRequest.set_consumer:type_name -> holdfast.v1.Consumer
-	99,  // 57: holdfast.v1.SetNamespaceRequest.indexed_paths:type_name -> holdfast.v1.IndexedPaths
-	57,  // 58: holdfast.v1.CreateNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
-	57,  // 59: holdfast.v1.SetNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
-	57,  // 60: holdfast.v1.DeleteNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
-	6,   // 61: holdfast.v1.Planning.paused:type_name -> holdfast.v1.Planning.Policy
-	6,   // 62: holdfast.v1.SetPlanningRequest.pause:type_name -> holdfast.v1.Planning.Policy
-	6,   // 63: holdfast.v1.SetPlanningRequest.resume:type_name -> holdfast.v1.Planning.Policy
-	66,  // 64: holdfast.v1.SetPlanningRequest.limits:type_name -> holdfast.v1.Planning
-	66,  // 65: holdfast.v1.GetPlanningResponse.planning:type_name -> holdfast.v1.Planning
-	66,  // 66: holdfast.v1.SetPlanningResponse.planning:type_name -> holdfast.v1.Planning
-	73,  // 67: holdfast.v1.ExplainPlanningResponse.proposals:type_name -> holdfast.v1.Proposal
-	6,   // 68: holdfast.v1.Proposal.policy:type_name -> holdfast.v1.Planning.Policy
-	44,  // 69: holdfast.v1.Proposal.plan:type_name -> holdfast.v1.Plan
-	78,  // 70: holdfast.v1.GetUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
-	78,  // 71: holdfast.v1.FinalizeUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
-	79,  // 72: holdfast.v1.Upgrade.nodes:type_name -> holdfast.v1.UpgradeNode
-	85,  // 73: holdfast.v1.ListReplicasResponse.Figures.namespaces:type_name -> holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry
-	21,  // 74: holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry.value:type_name -> holdfast.v1.NodeFigures
-	27,  // 75: holdfast.v1.SampleChunk.ShardsEntry.value:type_name -> holdfast.v1.SampledShard
-	7,   // 76: holdfast.v1.Placement.GetMap:input_type -> holdfast.v1.GetMapRequest
-	9,   // 77: holdfast.v1.Placement.ListNodes:input_type -> holdfast.v1.ListNodesRequest
-	13,  // 78: holdfast.v1.Placement.ListReplicas:input_type -> holdfast.v1.ListReplicasRequest
-	16,  // 79: holdfast.v1.Placement.ListHotKeys:input_type -> holdfast.v1.ListHotKeysRequest
-	19,  // 80: holdfast.v1.Placement.GetNamespaceFigures:input_type -> holdfast.v1.GetNamespaceFiguresRequest
-	24,  // 81: holdfast.v1.Placement.GetReadSample:input_type -> holdfast.v1.GetReadSampleRequest
-	28,  // 82: holdfast.v1.Placement.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
-	30,  // 83: holdfast.v1.Placement.WatchMap:input_type -> holdfast.v1.WatchMapRequest
-	32,  // 84: holdfast.v1.Placement.SplitShard:input_type -> holdfast.v1.SplitShardRequest
-	33,  // 85: holdfast.v1.Placement.MergeShards:input_type -> holdfast.v1.MergeShardsRequest
-	34,  // 86: holdfast.v1.Placement.MoveShard:input_type -> holdfast.v1.MoveShardRequest
-	35,  // 87: holdfast.v1.Placement.ListPlans:input_type -> holdfast.v1.ListPlansRequest
-	37,  // 88: holdfast.v1.Placement.GetPlan:input_type -> holdfast.v1.GetPlanRequest
-	38,  // 89: holdfast.v1.Placement.CancelPlan:input_type -> holdfast.v1.CancelPlanRequest
-	45,  // 90: holdfast.v1.Placement.InitCluster:input_type -> holdfast.v1.InitClusterRequest
-	47,  // 91: holdfast.v1.Placement.JoinCluster:input_type -> holdfast.v1.JoinClusterRequest
-	49,  // 92: holdfast.v1.Placement.AddNode:input_type -> holdfast.v1.AddNodeRequest
-	50,  // 93: holdfast.v1.Placement.SetNode:input_type -> holdfast.v1.SetNodeRequest
-	51,  // 94: holdfast.v1.Placement.CordonHost:input_type -> holdfast.v1.CordonHostRequest
-	53,  // 95: holdfast.v1.Placement.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
-	58,  // 96: holdfast.v1.Placement.ListNamespaces:input_type -> holdfast.v1.ListNamespacesRequest
-	60,  // 97: holdfast.v1.Placement.CreateNamespace:input_type -> holdfast.v1.CreateNamespaceRequest
-	61,  // 98: holdfast.v1.Placement.SetNamespace:input_type -> holdfast.v1.SetNamespaceRequest
-	62,  // 99: holdfast.v1.Placement.DeleteNamespace:input_type -> holdfast.v1.DeleteNamespaceRequest
-	67,  // 100: holdfast.v1.Placement.GetPlanning:input_type -> holdfast.v1.GetPlanningRequest
-	68,  // 101: holdfast.v1.Placement.SetPlanning:input_type -> holdfast.v1.SetPlanningRequest
-	71,  // 102: holdfast.v1.Placement.ExplainPlanning:input_type -> holdfast.v1.ExplainPlanningRequest
-	74,  // 103: holdfast.v1.Placement.GetUpgrade:input_type -> holdfast.v1.GetUpgradeRequest
-	76,  // 104: holdfast.v1.Placement.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
-	8,   // 105: holdfast.v1.Placement.GetMap:output_type -> holdfast.v1.GetMapResponse
-	10,  // 106: holdfast.v1.Placement.ListNodes:output_type -> holdfast.v1.ListNodesResponse
-	14,  // 107: holdfast.v1.Placement.ListReplicas:output_type -> holdfast.v1.ListReplicasResponse
-	17,  // 108: holdfast.v1.Placement.ListHotKeys:output_type -> holdfast.v1.ListHotKeysResponse
-	20,  // 109: holdfast.v1.Placement.GetNamespaceFigures:output_type -> holdfast.v1.GetNamespaceFiguresResponse
-	25,  // 110: holdfast.v1.Placement.GetReadSample:output_type -> holdfast.v1.GetReadSampleResponse
-	29,  // 111: holdfast.v1.Placement.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
-	31,  // 112: holdfast.v1.Placement.WatchMap:output_type -> holdfast.v1.WatchMapResponse
-	39,  // 113: holdfast.v1.Placement.SplitShard:output_type -> holdfast.v1.SplitShardResponse
-	40,  // 114: holdfast.v1.Placement.MergeShards:output_type -> holdfast.v1.MergeShardsResponse
-	41,  // 115: holdfast.v1.Placement.MoveShard:output_type -> holdfast.v1.MoveShardResponse
-	36,  // 116: holdfast.v1.Placement.ListPlans:output_type -> holdfast.v1.ListPlansResponse
-	42,  // 117: holdfast.v1.Placement.GetPlan:output_type -> holdfast.v1.GetPlanResponse
-	43,  // 118: holdfast.v1.Placement.CancelPlan:output_type -> holdfast.v1.CancelPlanResponse
-	46,  // 119: holdfast.v1.Placement.InitCluster:output_type -> holdfast.v1.InitClusterResponse
-	48,  // 120: holdfast.v1.Placement.JoinCluster:output_type -> holdfast.v1.JoinClusterResponse
-	54,  // 121: holdfast.v1.Placement.AddNode:output_type -> holdfast.v1.AddNodeResponse
-	55,  // 122: holdfast.v1.Placement.SetNode:output_type -> holdfast.v1.SetNodeResponse
-	52,  // 123: holdfast.v1.Placement.CordonHost:output_type -> holdfast.v1.CordonHostResponse
-	56,  // 124: holdfast.v1.Placement.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
-	59,  // 125: holdfast.v1.Placement.ListNamespaces:output_type -> holdfast.v1.ListNamespacesResponse
-	63,  // 126: holdfast.v1.Placement.CreateNamespace:output_type -> holdfast.v1.CreateNamespaceResponse
-	64,  // 127: holdfast.v1.Placement.SetNamespace:output_type -> holdfast.v1.SetNamespaceResponse
-	65,  // 128: holdfast.v1.Placement.DeleteNamespace:output_type -> holdfast.v1.DeleteNamespaceResponse
-	69,  // 129: holdfast.v1.Placement.GetPlanning:output_type -> holdfast.v1.GetPlanningResponse
-	70,  // 130: holdfast.v1.Placement.SetPlanning:output_type -> holdfast.v1.SetPlanningResponse
-	72,  // 131: holdfast.v1.Placement.ExplainPlanning:output_type -> holdfast.v1.ExplainPlanningResponse
-	75,  // 132: holdfast.v1.Placement.GetUpgrade:output_type -> holdfast.v1.GetUpgradeResponse
-	77,  // 133: holdfast.v1.Placement.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
-	105, // [105:134] is the sub-list for method output_type
-	76,  // [76:105] is the sub-list for method input_type
-	76,  // [76:76] is the sub-list for extension type_name
-	76,  // [76:76] is the sub-list for extension extendee
-	0,   // [0:76] is the sub-list for field type_name
+	83,  // 4: holdfast.v1.Node.labels:type_name -> holdfast.v1.Node.LabelsEntry
+	13,  // 5: holdfast.v1.Node.runs:type_name -> holdfast.v1.NodeRuns
+	12,  // 6: holdfast.v1.Node.obstacles:type_name -> holdfast.v1.Obstacle
+	1,   // 7: holdfast.v1.ListReplicasRequest.digests:type_name -> holdfast.v1.ListReplicasRequest.Digests
+	84,  // 8: holdfast.v1.ListReplicasRequest.digest_at:type_name -> holdfast.v1.ListReplicasRequest.DigestAtEntry
+	16,  // 9: holdfast.v1.ListReplicasResponse.replicas:type_name -> holdfast.v1.ReplicaStatus
+	16,  // 10: holdfast.v1.ListReplicasResponse.placement:type_name -> holdfast.v1.ReplicaStatus
+	85,  // 11: holdfast.v1.ListReplicasResponse.own_problems:type_name -> holdfast.v1.ListReplicasResponse.OwnProblemsEntry
+	86,  // 12: holdfast.v1.ListReplicasResponse.figures:type_name -> holdfast.v1.ListReplicasResponse.Figures
+	19,  // 13: holdfast.v1.ListReplicasResponse.hot_keys:type_name -> holdfast.v1.HotKey
+	87,  // 14: holdfast.v1.ListReplicasResponse.mirror_ages_s:type_name -> holdfast.v1.ListReplicasResponse.MirrorAgesSEntry
+	13,  // 15: holdfast.v1.ListReplicasResponse.runs:type_name -> holdfast.v1.NodeRuns
+	96,  // 16: holdfast.v1.ReplicaStatus.shard:type_name -> holdfast.v1.Shard
+	2,   // 17: holdfast.v1.ReplicaStatus.role:type_name -> holdfast.v1.ReplicaStatus.Role
+	19,  // 18: holdfast.v1.ListHotKeysResponse.keys:type_name -> holdfast.v1.HotKey
+	22,  // 19: holdfast.v1.GetNamespaceFiguresResponse.nodes:type_name -> holdfast.v1.NodeFigures
+	24,  // 20: holdfast.v1.NodeFigures.total:type_name -> holdfast.v1.NamespaceCounts
+	24,  // 21: holdfast.v1.NodeFigures.earlier:type_name -> holdfast.v1.NamespaceCounts
+	23,  // 22: holdfast.v1.NodeFigures.index:type_name -> holdfast.v1.IndexFigures
+	89,  // 23: holdfast.v1.NamespaceCounts.refusals:type_name -> holdfast.v1.NamespaceCounts.Refusals
+	90,  // 24: holdfast.v1.NamespaceCounts.evictions_by_cause:type_name -> holdfast.v1.NamespaceCounts.EvictionsByCauseEntry
+	27,  // 25: holdfast.v1.GetReadSampleResponse.chunks:type_name -> holdfast.v1.SampleChunk
+	91,  // 26: holdfast.v1.SampleChunk.shards:type_name -> holdfast.v1.SampleChunk.ShardsEntry
+	95,  // 27: holdfast.v1.WatchMapResponse.map:type_name -> holdfast.v1.ShardMap
+	96,  // 28: holdfast.v1.GetSuccessorsResponse.shards:type_name -> holdfast.v1.Shard
+	47,  // 29: holdfast.v1.GetSuccessorsResponse.plans:type_name -> holdfast.v1.Plan
+	47,  // 30: holdfast.v1.ListPlansResponse.plans:type_name -> holdfast.v1.Plan
+	47,  // 31: holdfast.v1.SplitShardResponse.plan:type_name -> holdfast.v1.Plan
+	47,  // 32: holdfast.v1.MergeShardsResponse.plan:type_name -> holdfast.v1.Plan
+	47,  // 33: holdfast.v1.MoveShardResponse.plan:type_name -> holdfast.v1.Plan
+	47,  // 34: holdfast.v1.GetPlanResponse.plan:type_name -> holdfast.v1.Plan
+	47,  // 35: holdfast.v1.CancelPlanResponse.plan:type_name -> holdfast.v1.Plan
+	3,   // 36: holdfast.v1.Plan.kind:type_name -> holdfast.v1.Plan.Kind
+	4,   // 37: holdfast.v1.Plan.phase:type_name -> holdfast.v1.Plan.Phase
+	96,  // 38: holdfast.v1.Plan.sources:type_name -> holdfast.v1.Shard
+	96,  // 39: holdfast.v1.Plan.targets:type_name -> holdfast.v1.Shard
+	92,  // 40: holdfast.v1.JoinClusterRequest.labels:type_name -> holdfast.v1.JoinClusterRequest.LabelsEntry
+	11,  // 41: holdfast.v1.JoinClusterResponse.nodes:type_name -> holdfast.v1.Node
+	95,  // 42: holdfast.v1.JoinClusterResponse.map:type_name -> holdfast.v1.ShardMap
+	97,  // 43: holdfast.v1.JoinClusterResponse.placement:type_name -> holdfast.v1.Replica
+	93,  // 44: holdfast.v1.AddNodeRequest.labels:type_name -> holdfast.v1.AddNodeRequest.LabelsEntry
+	94,  // 45: holdfast.v1.SetNodeRequest.set_labels:type_name -> holdfast.v1.SetNodeRequest.SetLabelsEntry
+	11,  // 46: holdfast.v1.CordonHostResponse.nodes:type_name -> holdfast.v1.Node
+	11,  // 47: holdfast.v1.AddNodeResponse.node:type_name -> holdfast.v1.Node
+	11,  // 48: holdfast.v1.SetNodeResponse.node:type_name -> holdfast.v1.Node
+	11,  // 49: holdfast.v1.RemoveNodeResponse.node:type_name -> holdfast.v1.Node
+	5,   // 50: holdfast.v1.Namespace.eviction:type_name -> holdfast.v1.Namespace.Eviction
+	98,  // 51: holdfast.v1.Namespace.limits:type_name -> holdfast.v1.NamespaceLimits
+	99,  // 52: holdfast.v1.Namespace.consumers:type_name -> holdfast.v1.Consumer
+	100, // 53: holdfast.v1.Namespace.mirror:type_name -> holdfast.v1.Mirror
+	101, // 54: holdfast.v1.Namespace.device_rules:type_name -> holdfast.v1.DeviceRules
+	60,  // 55: holdfast.v1.ListNamespacesResponse.namespaces:type_name -> holdfast.v1.Namespace
+	60,  // 56: holdfast.v1.CreateNamespaceRequest.namespace:type_name -> holdfast.v1.Namespace
+	5,   // 57: holdfast.v1.SetNamespaceRequest.eviction:type_name -> holdfast.v1.Namespace.Eviction
+	98,  // 58: holdfast.v1.SetNamespaceRequest.limits:type_name -> holdfast.v1.NamespaceLimits
+	99,  // 59: holdfast.v1.SetNamespaceRequest.set_consumer:type_name -> holdfast.v1.Consumer
+	102, // 60: holdfast.v1.SetNamespaceRequest.indexed_paths:type_name -> holdfast.v1.IndexedPaths
+	60,  // 61: holdfast.v1.CreateNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
+	60,  // 62: holdfast.v1.SetNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
+	60,  // 63: holdfast.v1.DeleteNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
+	6,   // 64: holdfast.v1.Planning.paused:type_name -> holdfast.v1.Planning.Policy
+	6,   // 65: holdfast.v1.SetPlanningRequest.pause:type_name -> holdfast.v1.Planning.Policy
+	6,   // 66: holdfast.v1.SetPlanningRequest.resume:type_name -> holdfast.v1.Planning.Policy
+	69,  // 67: holdfast.v1.SetPlanningRequest.limits:type_name -> holdfast.v1.Planning
+	69,  // 68: holdfast.v1.GetPlanningResponse.planning:type_name -> holdfast.v1.Planning
+	69,  // 69: holdfast.v1.SetPlanningResponse.planning:type_name -> holdfast.v1.Planning
+	76,  // 70: holdfast.v1.ExplainPlanningResponse.proposals:type_name -> holdfast.v1.Proposal
+	6,   // 71: holdfast.v1.Proposal.policy:type_name -> holdfast.v1.Planning.Policy
+	47,  // 72: holdfast.v1.Proposal.plan:type_name -> holdfast.v1.Plan
+	81,  // 73: holdfast.v1.GetUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
+	81,  // 74: holdfast.v1.FinalizeUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
+	82,  // 75: holdfast.v1.Upgrade.nodes:type_name -> holdfast.v1.UpgradeNode
+	88,  // 76: holdfast.v1.ListReplicasResponse.Figures.namespaces:type_name -> holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry
+	22,  // 77: holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry.value:type_name -> holdfast.v1.NodeFigures
+	28,  // 78: holdfast.v1.SampleChunk.ShardsEntry.value:type_name -> holdfast.v1.SampledShard
+	7,   // 79: holdfast.v1.Placement.GetMap:input_type -> holdfast.v1.GetMapRequest
+	9,   // 80: holdfast.v1.Placement.ListNodes:input_type -> holdfast.v1.ListNodesRequest
+	14,  // 81: holdfast.v1.Placement.ListReplicas:input_type -> holdfast.v1.ListReplicasRequest
+	17,  // 82: holdfast.v1.Placement.ListHotKeys:input_type -> holdfast.v1.ListHotKeysRequest
+	20,  // 83: holdfast.v1.Placement.GetNamespaceFigures:input_type -> holdfast.v1.GetNamespaceFiguresRequest
+	25,  // 84: holdfast.v1.Placement.GetReadSample:input_type -> holdfast.v1.GetReadSampleRequest
+	29,  // 85: holdfast.v1.Placement.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
+	31,  // 86: holdfast.v1.Placement.WatchMap:input_type -> holdfast.v1.WatchMapRequest
+	33,  // 87: holdfast.v1.Placement.SplitShard:input_type -> holdfast.v1.SplitShardRequest
+	34,  // 88: holdfast.v1.Placement.MergeShards:input_type -> holdfast.v1.MergeShardsRequest
+	35,  // 89: holdfast.v1.Placement.MoveShard:input_type -> holdfast.v1.MoveShardRequest
+	36,  // 90: holdfast.v1.Placement.GetSuccessors:input_type -> holdfast.v1.GetSuccessorsRequest
+	38,  // 91: holdfast.v1.Placement.ListPlans:input_type -> holdfast.v1.ListPlansRequest
+	40,  // 92: holdfast.v1.Placement.GetPlan:input_type -> holdfast.v1.GetPlanRequest
+	41,  // 93: holdfast.v1.Placement.CancelPlan:input_type -> holdfast.v1.CancelPlanRequest
+	48,  // 94: holdfast.v1.Placement.InitCluster:input_type -> holdfast.v1.InitClusterRequest
+	50,  // 95: holdfast.v1.Placement.JoinCluster:input_type -> holdfast.v1.JoinClusterRequest
+	52,  // 96: holdfast.v1.Placement.AddNode:input_type -> holdfast.v1.AddNodeRequest
+	53,  // 97: holdfast.v1.Placement.SetNode:input_type -> holdfast.v1.SetNodeRequest
+	54,  // 98: holdfast.v1.Placement.CordonHost:input_type -> holdfast.v1.CordonHostRequest
+	56,  // 99: holdfast.v1.Placement.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
+	61,  // 100: holdfast.v1.Placement.ListNamespaces:input_type -> holdfast.v1.ListNamespacesRequest
+	63,  // 101: holdfast.v1.Placement.CreateNamespace:input_type -> holdfast.v1.CreateNamespaceRequest
+	64,  // 102: holdfast.v1.Placement.SetNamespace:input_type -> holdfast.v1.SetNamespaceRequest
+	65,  // 103: holdfast.v1.Placement.DeleteNamespace:input_type -> holdfast.v1.DeleteNamespaceRequest
+	70,  // 104: holdfast.v1.Placement.GetPlanning:input_type -> holdfast.v1.GetPlanningRequest
+	71,  // 105: holdfast.v1.Placement.SetPlanning:input_type -> holdfast.v1.SetPlanningRequest
+	74,  // 106: holdfast.v1.Placement.ExplainPlanning:input_type -> holdfast.v1.ExplainPlanningRequest
+	77,  // 107: holdfast.v1.Placement.GetUpgrade:input_type -> holdfast.v1.GetUpgradeRequest
+	79,  // 108: holdfast.v1.Placement.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
+	8,   // 109: holdfast.v1.Placement.GetMap:output_type -> holdfast.v1.GetMapResponse
+	10,  // 110: holdfast.v1.Placement.ListNodes:output_type -> holdfast.v1.ListNodesResponse
+	15,  // 111: holdfast.v1.Placement.ListReplicas:output_type -> holdfast.v1.ListReplicasResponse
+	18,  // 112: holdfast.v1.Placement.ListHotKeys:output_type -> holdfast.v1.ListHotKeysResponse
+	21,  // 113: holdfast.v1.Placement.GetNamespaceFigures:output_type -> holdfast.v1.GetNamespaceFiguresResponse
+	26,  // 114: holdfast.v1.Placement.GetReadSample:output_type -> holdfast.v1.GetReadSampleResponse
+	30,  // 115: holdfast.v1.Placement.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
+	32,  // 116: holdfast.v1.Placement.WatchMap:output_type -> holdfast.v1.WatchMapResponse
+	42,  // 117: holdfast.v1.Placement.SplitShard:output_type -> holdfast.v1.SplitShardResponse
+	43,  // 118: holdfast.v1.Placement.MergeShards:output_type -> holdfast.v1.MergeShardsResponse
+	44,  // 119: holdfast.v1.Placement.MoveShard:output_type -> holdfast.v1.MoveShardResponse
+	37,  // 120: holdfast.v1.Placement.GetSuccessors:output_type -> holdfast.v1.GetSuccessorsResponse
+	39,  // 121: holdfast.v1.Placement.ListPlans:output_type -> holdfast.v1.ListPlansResponse
+	45,  // 122: holdfast.v1.Placement.GetPlan:output_type -> holdfast.v1.GetPlanResponse
+	46,  // 123: holdfast.v1.Placement.CancelPlan:output_type -> holdfast.v1.CancelPlanResponse
+	49,  // 124: holdfast.v1.Placement.InitCluster:output_type -> holdfast.v1.InitClusterResponse
+	51,  // 125: holdfast.v1.Placement.JoinCluster:output_type -> holdfast.v1.JoinClusterResponse
+	57,  // 126: holdfast.v1.Placement.AddNode:output_type -> holdfast.v1.AddNodeResponse
+	58,  // 127: holdfast.v1.Placement.SetNode:output_type -> holdfast.v1.SetNodeResponse
+	55,  // 128: holdfast.v1.Placement.CordonHost:output_type -> holdfast.v1.CordonHostResponse
+	59,  // 129: holdfast.v1.Placement.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
+	62,  // 130: holdfast.v1.Placement.ListNamespaces:output_type -> holdfast.v1.ListNamespacesResponse
+	66,  // 131: holdfast.v1.Placement.CreateNamespace:output_type -> holdfast.v1.CreateNamespaceResponse
+	67,  // 132: holdfast.v1.Placement.SetNamespace:output_type -> holdfast.v1.SetNamespaceResponse
+	68,  // 133: holdfast.v1.Placement.DeleteNamespace:output_type -> holdfast.v1.DeleteNamespaceResponse
+	72,  // 134: holdfast.v1.Placement.GetPlanning:output_type -> holdfast.v1.GetPlanningResponse
+	73,  // 135: holdfast.v1.Placement.SetPlanning:output_type -> holdfast.v1.SetPlanningResponse
+	75,  // 136: holdfast.v1.Placement.ExplainPlanning:output_type -> holdfast.v1.ExplainPlanningResponse
+	78,  // 137: holdfast.v1.Placement.GetUpgrade:output_type -> holdfast.v1.GetUpgradeResponse
+	80,  // 138: holdfast.v1.Placement.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
+	109, // [109:139] is the sub-list for method output_type
+	79,  // [79:109] is the sub-list for method input_type
+	79,  // [79:79] is the sub-list for extension type_name
+	79,  // [79:79] is the sub-list for extension extendee
+	0,   // [0:79] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_placement_proto_init() }
@@ -6836,24 +7040,24 @@ func file_holdfast_v1_placement_proto_init() {
 	file_holdfast_v1_cache_proto_init()
 	file_holdfast_v1_types_proto_init()
 	file_holdfast_v1_placement_proto_msgTypes[4].OneofWrappers = []any{}
-	file_holdfast_v1_placement_proto_msgTypes[7].OneofWrappers = []any{}
-	file_holdfast_v1_placement_proto_msgTypes[25].OneofWrappers = []any{
+	file_holdfast_v1_placement_proto_msgTypes[8].OneofWrappers = []any{}
+	file_holdfast_v1_placement_proto_msgTypes[26].OneofWrappers = []any{
 		(*SplitShardRequest_Key)(nil),
 		(*SplitShardRequest_Middle)(nil),
 		(*SplitShardRequest_ByLoad)(nil),
 		(*SplitShardRequest_Place)(nil),
 		(*SplitShardRequest_KeyText)(nil),
 	}
-	file_holdfast_v1_placement_proto_msgTypes[43].OneofWrappers = []any{}
-	file_holdfast_v1_placement_proto_msgTypes[54].OneofWrappers = []any{}
-	file_holdfast_v1_placement_proto_msgTypes[72].OneofWrappers = []any{}
+	file_holdfast_v1_placement_proto_msgTypes[46].OneofWrappers = []any{}
+	file_holdfast_v1_placement_proto_msgTypes[57].OneofWrappers = []any{}
+	file_holdfast_v1_placement_proto_msgTypes[75].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_placement_proto_rawDesc), len(file_holdfast_v1_placement_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   85,
+			NumMessages:   88,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -32,6 +32,7 @@ const (
 	Placement_SplitShard_FullMethodName          = "/holdfast.v1.Placement/SplitShard"
 	Placement_MergeShards_FullMethodName         = "/holdfast.v1.Placement/MergeShards"
 	Placement_MoveShard_FullMethodName           = "/holdfast.v1.Placement/MoveShard"
+	Placement_GetSuccessors_FullMethodName       = "/holdfast.v1.Placement/GetSuccessors"
 	Placement_ListPlans_FullMethodName           = "/holdfast.v1.Placement/ListPlans"
 	Placement_GetPlan_FullMethodName             = "/holdfast.v1.Placement/GetPlan"
 	Placement_CancelPlan_FullMethodName          = "/holdfast.v1.Placement/CancelPlan"
@@ -81,10 +82,18 @@ type PlacementClient interface {
 	WatchMap(ctx context.Context, in *WatchMapRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchMapResponse], error)
 	// Splits a shard in two, on the same nodes.
 	SplitShard(ctx context.Context, in *SplitShardRequest, opts ...grpc.CallOption) (*SplitShardResponse, error)
-	// Merges two adjacent shards that are on the same nodes.
+	// Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE, for
+	// at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is safe to
+	// retry: if the shards are merged or being merged, the call returns that plan.
 	MergeShards(ctx context.Context, in *MergeShardsRequest, opts ...grpc.CallOption) (*MergeShardsResponse, error)
 	// Moves a shard, or the placement group, to another set of nodes. It is refused if one lacks the memory.
 	MoveShard(ctx context.Context, in *MoveShardRequest, opts ...grpc.CallOption) (*MoveShardResponse, error)
+	// Returns the shards that have the keys of an earlier shard today. Any user may ask about the shards of a namespace
+	// in which they have a permission. The last 500 plans are known, and an older or unknown id is refused with INVALID.
+	//
+	// SplitShard, MoveShard and TransferLeader follow an id through moves by themselves, and MergeShards also through
+	// merges. They refuse other earlier ids with INVALID, and name the successors.
+	GetSuccessors(ctx context.Context, in *GetSuccessorsRequest, opts ...grpc.CallOption) (*GetSuccessorsResponse, error)
 	// Lists the splits, merges and moves that are in progress, and optionally those that have ended.
 	ListPlans(ctx context.Context, in *ListPlansRequest, opts ...grpc.CallOption) (*ListPlansResponse, error)
 	// Returns the progress of one plan.
@@ -275,6 +284,16 @@ func (c *placementClient) MoveShard(ctx context.Context, in *MoveShardRequest, o
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MoveShardResponse)
 	err := c.cc.Invoke(ctx, Placement_MoveShard_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *placementClient) GetSuccessors(ctx context.Context, in *GetSuccessorsRequest, opts ...grpc.CallOption) (*GetSuccessorsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetSuccessorsResponse)
+	err := c.cc.Invoke(ctx, Placement_GetSuccessors_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -490,10 +509,18 @@ type PlacementServer interface {
 	WatchMap(*WatchMapRequest, grpc.ServerStreamingServer[WatchMapResponse]) error
 	// Splits a shard in two, on the same nodes.
 	SplitShard(context.Context, *SplitShardRequest) (*SplitShardResponse, error)
-	// Merges two adjacent shards that are on the same nodes.
+	// Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE, for
+	// at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is safe to
+	// retry: if the shards are merged or being merged, the call returns that plan.
 	MergeShards(context.Context, *MergeShardsRequest) (*MergeShardsResponse, error)
 	// Moves a shard, or the placement group, to another set of nodes. It is refused if one lacks the memory.
 	MoveShard(context.Context, *MoveShardRequest) (*MoveShardResponse, error)
+	// Returns the shards that have the keys of an earlier shard today. Any user may ask about the shards of a namespace
+	// in which they have a permission. The last 500 plans are known, and an older or unknown id is refused with INVALID.
+	//
+	// SplitShard, MoveShard and TransferLeader follow an id through moves by themselves, and MergeShards also through
+	// merges. They refuse other earlier ids with INVALID, and name the successors.
+	GetSuccessors(context.Context, *GetSuccessorsRequest) (*GetSuccessorsResponse, error)
 	// Lists the splits, merges and moves that are in progress, and optionally those that have ended.
 	ListPlans(context.Context, *ListPlansRequest) (*ListPlansResponse, error)
 	// Returns the progress of one plan.
@@ -603,6 +630,9 @@ func (UnimplementedPlacementServer) MergeShards(context.Context, *MergeShardsReq
 }
 func (UnimplementedPlacementServer) MoveShard(context.Context, *MoveShardRequest) (*MoveShardResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method MoveShard not implemented")
+}
+func (UnimplementedPlacementServer) GetSuccessors(context.Context, *GetSuccessorsRequest) (*GetSuccessorsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetSuccessors not implemented")
 }
 func (UnimplementedPlacementServer) ListPlans(context.Context, *ListPlansRequest) (*ListPlansResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListPlans not implemented")
@@ -866,6 +896,24 @@ func _Placement_MoveShard_Handler(srv interface{}, ctx context.Context, dec func
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PlacementServer).MoveShard(ctx, req.(*MoveShardRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Placement_GetSuccessors_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetSuccessorsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServer).GetSuccessors(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Placement_GetSuccessors_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServer).GetSuccessors(ctx, req.(*GetSuccessorsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1240,6 +1288,10 @@ var Placement_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "MoveShard",
 			Handler:    _Placement_MoveShard_Handler,
+		},
+		{
+			MethodName: "GetSuccessors",
+			Handler:    _Placement_GetSuccessors_Handler,
 		},
 		{
 			MethodName: "ListPlans",

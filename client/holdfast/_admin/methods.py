@@ -94,6 +94,7 @@ class Admin(ABC):
     merge_shards = Change(placement.MergeShardsRequest, placement.MergeShardsResponse)
     move_shard = Change(placement.MoveShardRequest, placement.MoveShardResponse)
     list_plans = Query(placement.ListPlansRequest, placement.ListPlansResponse)
+    get_successors = Query(placement.GetSuccessorsRequest, placement.GetSuccessorsResponse)
     get_plan = Query(placement.GetPlanRequest, placement.GetPlanResponse)
     cancel_plan = Change(placement.CancelPlanRequest, placement.CancelPlanResponse)
     init_cluster = Change(placement.InitClusterRequest, placement.InitClusterResponse)

@@ -31,6 +31,7 @@ class BlockingAdminClient(Adapter[AdminClient]):
     delete_namespace = blocking(AdminClient.delete_namespace)
     list_nodes = blocking(AdminClient.list_nodes)
     list_shards = blocking(AdminClient.list_shards)
+    get_successors = blocking(AdminClient.get_successors)
     split_shard = blocking(AdminClient.split_shard)
     merge_shards = blocking(AdminClient.merge_shards)
     move_shard = blocking(AdminClient.move_shard)

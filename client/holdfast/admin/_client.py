@@ -22,6 +22,7 @@ from holdfast._shared.network.settings import Tls
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import flag, invalid, octets
 from holdfast._shared.protocol.arguments import checked_namespace, key_bytes
+from holdfast._shared.protocol.shard_messages import shard_of
 from holdfast._shared.status.overview import PLANS_MAX
 from holdfast._shared.text import seconds_text
 from holdfast.admin._arguments import check_guarantees, checked_list, id_of, number, seconds, set_settings
@@ -224,6 +225,17 @@ class AdminClient:
             raise error(Reason.UNKNOWN_NAMESPACE, message, field="namespace")
         return shards
 
+    async def get_successors(self, shard: int) -> list[Shard]:
+        """Returns the shards that have the keys of a shard today, after its splits, merges and moves.
+
+        The result is the shard itself if its id is current, and is empty if its namespace was deleted.
+
+        Raises:
+            InvalidError: No shard has this id, and none of the last 500 plans has replaced it.
+        """
+        request = pb.GetSuccessorsRequest(group=id_of(shard, "shard", "group"))
+        return [shard_of(each) for each in (await self._call(Admin.get_successors, request)).shards]
+
     async def split_shard(self, shard: int, *, at: str | bytes | None = None) -> Plan:
         """Starts splitting a shard in two, and returns the plan without waiting for it.
 
@@ -244,10 +256,17 @@ class AdminClient:
         return plan_of((await self._call(Admin.split_shard, request)).plan)
 
     async def merge_shards(self, shard: int, other: int) -> Plan:
-        """Starts merging two adjacent shards that are on the same nodes, and returns the plan."""
+        """Starts merging two adjacent shards, and returns the plan without waiting for it.
+
+        The cluster first waits for other plans of these shards, and moves them to the same nodes. If they are
+        merged or being merged already, that plan is returned.
+        """
         first, second = id_of(shard, "shard", "group"), id_of(other, "other", "group")
         request = pb.MergeShardsRequest(group=first, other=second)
-        return plan_of((await self._call(Admin.merge_shards, request)).plan)
+        answer = await self._call(Admin.merge_shards, request)
+        for warning in answer.warnings:
+            log.warning("%s", warning)
+        return plan_of(answer.plan)
 
     async def move_shard(self, shard: int, nodes: Iterable[int]) -> Plan:
         """Starts moving a shard to other nodes, and returns the plan without waiting for it.

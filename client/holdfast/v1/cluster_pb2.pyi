@@ -494,6 +494,7 @@ class ListEventsRequest(_message.Message):
     WITHIN_MS_FIELD_NUMBER: _builtins.int
     LOCAL_FIELD_NUMBER: _builtins.int
     HOST_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
     limit: _builtins.int
     """The maximum number of events, 1..1000. Default: 100."""
     node: _builtins.int
@@ -508,6 +509,10 @@ class ListEventsRequest(_message.Message):
     """
     host: _builtins.str
     """Lists only events about the nodes on this host, or at this HOST:PORT. Default: all hosts."""
+    group: _builtins.int
+    """Lists only events about this shard and its successors, and the plans that led to them. It needs the placement
+    leader, and is refused as by Placement.GetSuccessors. Default: all shards.
+    """
     @_builtins.property
     def kinds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Lists only events of these kinds. Default: all kinds."""
@@ -522,10 +527,11 @@ class ListEventsRequest(_message.Message):
         within_ms: _builtins.int = ...,
         local: _builtins.bool = ...,
         host: _builtins.str = ...,
+        group: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["host", b"host", "kinds", b"kinds", "limit", b"limit", "local", b"local", "namespace", b"namespace", "node", b"node", "within_ms", b"within_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "host", b"host", "kinds", b"kinds", "limit", b"limit", "local", b"local", "namespace", b"namespace", "node", b"node", "within_ms", b"within_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -189,6 +189,7 @@ class Node(_message.Message):
     DISK_FIELD_NUMBER: _builtins.int
     RUNS_FIELD_NUMBER: _builtins.int
     REPLACED_FIELD_NUMBER: _builtins.int
+    OBSTACLES_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     address: _builtins.str
     """gRPC address, HOST:PORT."""
@@ -264,6 +265,12 @@ class Node(_message.Message):
     def runs(self) -> Global___NodeRuns:
         """Only in Cluster.GetStatus: its uptime and restarts. Absent if the node did not report them."""
 
+    @_builtins.property
+    def obstacles(self) -> _containers.RepeatedCompositeFieldContainer[Global___Obstacle]:
+        """What holds up the moves of its replicas, as the planner's latest round and the plans in progress report it. At most
+        5, the lasting ones first. Empty if nothing does, or if the placement leader did not answer.
+        """
+
     def __init__(
         self,
         *,
@@ -298,10 +305,11 @@ class Node(_message.Message):
         disk: _builtins.str = ...,
         runs: Global___NodeRuns | None = ...,
         replaced: _builtins.bool = ...,
+        obstacles: _abc.Iterable[Global___Obstacle] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "_runs", b"_runs", "disk_free_bytes", b"disk_free_bytes", "runs", b"runs"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "_runs", b"_runs", "address", b"address", "busy_percent", b"busy_percent", "bytes", b"bytes", "clock_offset_ms", b"clock_offset_ms", "cordoned_until_ms", b"cordoned_until_ms", "disk", b"disk", "disk_free_bytes", b"disk_free_bytes", "draining", b"draining", "expected", b"expected", "heard_ms_ago", b"heard_ms_ago", "http", b"http", "id", b"id", "incarnation", b"incarnation", "insecure", b"insecure", "labels", b"labels", "leaders", b"leaders", "memory_full", b"memory_full", "memory_limit_bytes", b"memory_limit_bytes", "memory_used_bytes", b"memory_used_bytes", "peer_port", b"peer_port", "pid", b"pid", "problem", b"problem", "replaced", b"replaced", "replicas", b"replicas", "runs", b"runs", "state", b"state", "tls", b"tls", "uncounted_shards", b"uncounted_shards", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "_runs", b"_runs", "address", b"address", "busy_percent", b"busy_percent", "bytes", b"bytes", "clock_offset_ms", b"clock_offset_ms", "cordoned_until_ms", b"cordoned_until_ms", "disk", b"disk", "disk_free_bytes", b"disk_free_bytes", "draining", b"draining", "expected", b"expected", "heard_ms_ago", b"heard_ms_ago", "http", b"http", "id", b"id", "incarnation", b"incarnation", "insecure", b"insecure", "labels", b"labels", "leaders", b"leaders", "memory_full", b"memory_full", "memory_limit_bytes", b"memory_limit_bytes", "memory_used_bytes", b"memory_used_bytes", "obstacles", b"obstacles", "peer_port", b"peer_port", "pid", b"pid", "problem", b"problem", "replaced", b"replaced", "replicas", b"replicas", "runs", b"runs", "state", b"state", "tls", b"tls", "uncounted_shards", b"uncounted_shards", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__disk_free_bytes: _TypeAlias = _typing.Literal["disk_free_bytes"]  # noqa: Y015
     _WhichOneofArgType__disk_free_bytes: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes"]  # noqa: Y015
@@ -313,6 +321,32 @@ class Node(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__runs) -> _WhichOneofReturnType__runs | None: ...
 
 Global___Node: _TypeAlias = Node  # noqa: Y015
+
+@_typing.final
+class Obstacle(_message.Message):
+    """Something that holds up a change of shards."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TEXT_FIELD_NUMBER: _builtins.int
+    IS_LASTING_FIELD_NUMBER: _builtins.int
+    text: _builtins.str
+    """A human-readable description, with the remedy if there is one."""
+    is_lasting: _builtins.bool
+    """True if it may last until an operator acts. False if it ends by itself, as a copy does."""
+    def __init__(
+        self,
+        *,
+        text: _builtins.str = ...,
+        is_lasting: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_lasting", b"is_lasting", "text", b"text"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Obstacle: _TypeAlias = Obstacle  # noqa: Y015
 
 @_typing.final
 class NodeRuns(_message.Message):
@@ -1212,16 +1246,20 @@ class TransferLeaderResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     LEADER_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
     leader: _builtins.int
     """The node that leads now."""
+    group: _builtins.int
+    """The shard's id, which differs from the requested one if the shard has been moved."""
     def __init__(
         self,
         *,
         leader: _builtins.int = ...,
+        group: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader", b"leader"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "leader", b"leader"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1380,6 +1418,60 @@ class MoveShardRequest(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MoveShardRequest: _TypeAlias = MoveShardRequest  # noqa: Y015
+
+@_typing.final
+class GetSuccessorsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    """The id that a shard or the placement group has, or once had."""
+    def __init__(
+        self,
+        *,
+        group: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetSuccessorsRequest: _TypeAlias = GetSuccessorsRequest  # noqa: Y015
+
+@_typing.final
+class GetSuccessorsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SHARDS_FIELD_NUMBER: _builtins.int
+    EXPLANATION_FIELD_NUMBER: _builtins.int
+    PLANS_FIELD_NUMBER: _builtins.int
+    explanation: _builtins.str
+    """A human-readable account of what became of it. Empty if the id is current."""
+    @_builtins.property
+    def shards(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Shard]:
+        """The shards that have its keys now, in key order, without their leaders. If the id is current, that shard itself.
+        Empty if its namespace was deleted, or if a recovery has replaced its shards.
+        """
+
+    @_builtins.property
+    def plans(self) -> _containers.RepeatedCompositeFieldContainer[Global___Plan]:
+        """The plans that led from it to `shards`, oldest first. Needs the MONITOR permission."""
+
+    def __init__(
+        self,
+        *,
+        shards: _abc.Iterable[_types_pb2.Shard] | None = ...,
+        explanation: _builtins.str = ...,
+        plans: _abc.Iterable[Global___Plan] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["explanation", b"explanation", "plans", b"plans", "shards", b"shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetSuccessorsResponse: _TypeAlias = GetSuccessorsResponse  # noqa: Y015
 
 @_typing.final
 class ListPlansRequest(_message.Message):
@@ -1610,7 +1702,7 @@ class Plan(_message.Message):
         DESCRIPTOR: _descriptor.EnumDescriptor
         PHASE_UNSPECIFIED: Plan._Phase.ValueType  # 0
         PHASE_PREPARE: Plan._Phase.ValueType  # 1
-        """New replicas copy the data."""
+        """New replicas copy the data, or a merge waits for other plans."""
         PHASE_SEAL: Plan._Phase.ValueType  # 2
         """The old shards are being sealed."""
         PHASE_RETIRE: Plan._Phase.ValueType  # 3
@@ -1623,7 +1715,7 @@ class Plan(_message.Message):
     class Phase(_Phase, metaclass=_PhaseEnumTypeWrapper): ...
     PHASE_UNSPECIFIED: Plan.Phase.ValueType  # 0
     PHASE_PREPARE: Plan.Phase.ValueType  # 1
-    """New replicas copy the data."""
+    """New replicas copy the data, or a merge waits for other plans."""
     PHASE_SEAL: Plan.Phase.ValueType  # 2
     """The old shards are being sealed."""
     PHASE_RETIRE: Plan.Phase.ValueType  # 3
@@ -1658,7 +1750,7 @@ class Plan(_message.Message):
 
     @_builtins.property
     def targets(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Shard]:
-        """The shards that the plan creates."""
+        """The shards that the plan creates. While a merge waits for other plans, its target has no id and no replicas."""
 
     def __init__(
         self,

@@ -90,6 +90,11 @@ class PlacementStub:
                 request_serializer=holdfast_dot_v1_dot_placement__pb2.MoveShardRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_placement__pb2.MoveShardResponse.FromString,
                 _registered_method=True)
+        self.GetSuccessors = channel.unary_unary(
+                '/holdfast.v1.Placement/GetSuccessors',
+                request_serializer=holdfast_dot_v1_dot_placement__pb2.GetSuccessorsRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_placement__pb2.GetSuccessorsResponse.FromString,
+                _registered_method=True)
         self.ListPlans = channel.unary_unary(
                 '/holdfast.v1.Placement/ListPlans',
                 request_serializer=holdfast_dot_v1_dot_placement__pb2.ListPlansRequest.SerializeToString,
@@ -260,7 +265,9 @@ class PlacementServicer:
         raise NotImplementedError('Method not implemented!')
 
     def MergeShards(self, request, context):
-        """Merges two adjacent shards that are on the same nodes.
+        """Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE, for
+        at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is safe to
+        retry: if the shards are merged or being merged, the call returns that plan.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -268,6 +275,17 @@ class PlacementServicer:
 
     def MoveShard(self, request, context):
         """Moves a shard, or the placement group, to another set of nodes. It is refused if one lacks the memory.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetSuccessors(self, request, context):
+        """Returns the shards that have the keys of an earlier shard today. Any user may ask about the shards of a namespace
+        in which they have a permission. The last 500 plans are known, and an older or unknown id is refused with INVALID.
+
+        SplitShard, MoveShard and TransferLeader follow an id through moves by themselves, and MergeShards also through
+        merges. They refuse other earlier ids with INVALID, and name the successors.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -487,6 +505,11 @@ def add_PlacementServicer_to_server(servicer, server):
                     servicer.MoveShard,
                     request_deserializer=holdfast_dot_v1_dot_placement__pb2.MoveShardRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_placement__pb2.MoveShardResponse.SerializeToString,
+            ),
+            'GetSuccessors': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetSuccessors,
+                    request_deserializer=holdfast_dot_v1_dot_placement__pb2.GetSuccessorsRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_placement__pb2.GetSuccessorsResponse.SerializeToString,
             ),
             'ListPlans': grpc.unary_unary_rpc_method_handler(
                     servicer.ListPlans,
@@ -877,6 +900,33 @@ class Placement:
             '/holdfast.v1.Placement/MoveShard',
             holdfast_dot_v1_dot_placement__pb2.MoveShardRequest.SerializeToString,
             holdfast_dot_v1_dot_placement__pb2.MoveShardResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetSuccessors(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Placement/GetSuccessors',
+            holdfast_dot_v1_dot_placement__pb2.GetSuccessorsRequest.SerializeToString,
+            holdfast_dot_v1_dot_placement__pb2.GetSuccessorsResponse.FromString,
             options,
             channel_credentials,
             insecure,

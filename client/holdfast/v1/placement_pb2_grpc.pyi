@@ -67,9 +67,19 @@ class PlacementStub:
     Splits a shard in two, on the same nodes.
     """
     MergeShards: _grpc.UnaryUnaryMultiCallable[_placement_pb2.MergeShardsRequest, _placement_pb2.MergeShardsResponse]
-    """Merges two adjacent shards that are on the same nodes."""
+    """Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE, for
+    at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is safe to
+    retry: if the shards are merged or being merged, the call returns that plan.
+    """
     MoveShard: _grpc.UnaryUnaryMultiCallable[_placement_pb2.MoveShardRequest, _placement_pb2.MoveShardResponse]
     """Moves a shard, or the placement group, to another set of nodes. It is refused if one lacks the memory."""
+    GetSuccessors: _grpc.UnaryUnaryMultiCallable[_placement_pb2.GetSuccessorsRequest, _placement_pb2.GetSuccessorsResponse]
+    """Returns the shards that have the keys of an earlier shard today. Any user may ask about the shards of a namespace
+    in which they have a permission. The last 500 plans are known, and an older or unknown id is refused with INVALID.
+
+    SplitShard, MoveShard and TransferLeader follow an id through moves by themselves, and MergeShards also through
+    merges. They refuse other earlier ids with INVALID, and name the successors.
+    """
     ListPlans: _grpc.UnaryUnaryMultiCallable[_placement_pb2.ListPlansRequest, _placement_pb2.ListPlansResponse]
     """Lists the splits, merges and moves that are in progress, and optionally those that have ended."""
     GetPlan: _grpc.UnaryUnaryMultiCallable[_placement_pb2.GetPlanRequest, _placement_pb2.GetPlanResponse]
@@ -187,9 +197,19 @@ class PlacementAsyncStub(PlacementStub):
     Splits a shard in two, on the same nodes.
     """
     MergeShards: _aio.UnaryUnaryMultiCallable[_placement_pb2.MergeShardsRequest, _placement_pb2.MergeShardsResponse]  # type: ignore[assignment]
-    """Merges two adjacent shards that are on the same nodes."""
+    """Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE, for
+    at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is safe to
+    retry: if the shards are merged or being merged, the call returns that plan.
+    """
     MoveShard: _aio.UnaryUnaryMultiCallable[_placement_pb2.MoveShardRequest, _placement_pb2.MoveShardResponse]  # type: ignore[assignment]
     """Moves a shard, or the placement group, to another set of nodes. It is refused if one lacks the memory."""
+    GetSuccessors: _aio.UnaryUnaryMultiCallable[_placement_pb2.GetSuccessorsRequest, _placement_pb2.GetSuccessorsResponse]  # type: ignore[assignment]
+    """Returns the shards that have the keys of an earlier shard today. Any user may ask about the shards of a namespace
+    in which they have a permission. The last 500 plans are known, and an older or unknown id is refused with INVALID.
+
+    SplitShard, MoveShard and TransferLeader follow an id through moves by themselves, and MergeShards also through
+    merges. They refuse other earlier ids with INVALID, and name the successors.
+    """
     ListPlans: _aio.UnaryUnaryMultiCallable[_placement_pb2.ListPlansRequest, _placement_pb2.ListPlansResponse]  # type: ignore[assignment]
     """Lists the splits, merges and moves that are in progress, and optionally those that have ended."""
     GetPlan: _aio.UnaryUnaryMultiCallable[_placement_pb2.GetPlanRequest, _placement_pb2.GetPlanResponse]  # type: ignore[assignment]
@@ -364,7 +384,10 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         request: _placement_pb2.MergeShardsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.MergeShardsResponse, _abc.Awaitable[_placement_pb2.MergeShardsResponse]]:
-        """Merges two adjacent shards that are on the same nodes."""
+        """Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE, for
+        at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is safe to
+        retry: if the shards are merged or being merged, the call returns that plan.
+        """
 
     @_abc_1.abstractmethod
     def MoveShard(
@@ -373,6 +396,19 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.MoveShardResponse, _abc.Awaitable[_placement_pb2.MoveShardResponse]]:
         """Moves a shard, or the placement group, to another set of nodes. It is refused if one lacks the memory."""
+
+    @_abc_1.abstractmethod
+    def GetSuccessors(
+        self,
+        request: _placement_pb2.GetSuccessorsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_placement_pb2.GetSuccessorsResponse, _abc.Awaitable[_placement_pb2.GetSuccessorsResponse]]:
+        """Returns the shards that have the keys of an earlier shard today. Any user may ask about the shards of a namespace
+        in which they have a permission. The last 500 plans are known, and an older or unknown id is refused with INVALID.
+
+        SplitShard, MoveShard and TransferLeader follow an id through moves by themselves, and MergeShards also through
+        merges. They refuse other earlier ids with INVALID, and name the successors.
+        """
 
     @_abc_1.abstractmethod
     def ListPlans(

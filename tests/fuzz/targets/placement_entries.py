@@ -34,6 +34,7 @@ _LOGS = [
     [_plan(Kind.SPLIT, (2,), Part(b"", b"c", (1,)), Part(b"c", b"m", (1,))), *_STEPS],
     [_plan(Kind.MERGE, (2, 3), _WHOLE), c.CancelPlan(1, "why", 7)],
     [_plan(Kind.MOVE, (1,), Part(b"", b"", (2,))), _STEPS[0], Seal(1, True, (Target(4, b"", b"", (2,)),))],
+    [c.QueueMerge(2, 3, "why", 5), _plan(Kind.MERGE, (2, 3), _WHOLE), c.CancelPlan(1, "why", 7)],
     [c.RaiseLevel(2, (1, 2)), c.ChangeAccess(1, (("user/a", b"row"), ("role/b", b"")))],
     [c.SetPlanning((PlannerRule(1),), (PlannerRule(2),)), Abort(1)],
 ]

@@ -113,7 +113,7 @@ function policyState({ isPaused, steps }) {
 
 /** A policy may have a remark about each of a thousand shards. */
 function explanationOf({ isPaused, steps, remarks }) {
-  if (isPaused) return html`<span class="muted">Nothing, until it is resumed</span>`;
+  if (isPaused && steps.length === 0) return html`<span class="muted">Nothing, until it is resumed</span>`;
   const lines = [...steps.map(stepOf), ...remarks.map((text) => html`<p>${sentence(text)}</p>`)];
   if (lines.length === 0) return html`<span class="muted">Nothing to do</span>`;
   if (lines.length <= REMARKS_SHOWN + 1) return lines;

@@ -9,13 +9,17 @@ import {
   href,
   html,
   Loaded,
+  Loading,
+  Notice,
   Page,
   plain,
   Select,
+  Sentence,
   Stat,
   Stats,
   setParams,
   Table,
+  useCall,
 } from "../kit.js";
 import {
   atLeast,
@@ -34,6 +38,10 @@ import { mayMonitor, Nothing, OwnFindings } from "./cluster/sections.js";
 import { ShardMap } from "./cluster/shard-map.js";
 import { leaderOf, ShardTable } from "./cluster/shard-table.js";
 import { useShards } from "./cluster/use-shards.js";
+
+const SUCCESSORS_MS = 5000;
+
+const isNumber = (id) => /^\d{1,18}$/.test(id);
 
 function Summary({ shards }) {
   const count = (label, state, hint) => {
@@ -136,13 +144,34 @@ function factsOf(status, shard) {
   ];
 }
 
-function OneShard({ status, shard }) {
-  if (!shard) {
-    return html`<${Nothing} icon="search" title="No such shard">
-      A split, merge or move gives a shard a new number: see <a href=${href("plans")}>Plans</a>. Or you have no permission on
-      its namespace.
-    <//>`;
-  }
+function NoSuchShard() {
+  return html`<${Nothing} icon="search" title="No such shard">
+    No shard has this number, and none of the last 500 plans has replaced it. Or you have no permission on its namespace.
+  <//>`;
+}
+
+/** What became of a number that is not in the map. */
+function Successors({ status, id }) {
+  const query = useCall("Placement/GetSuccessors", { group: id }, { everyMs: SUCCESSORS_MS });
+  if (query.error?.reason === "INVALID") return html`<${NoSuchShard} />`;
+  const content = ({ shards = [], explanation }) => {
+    if (!explanation) return html`<${Loading} />`; // it is newer than the status
+    const groups = new Set(shards.map((shard) => shard.group));
+    const current = status.shards.filter((shard) => groups.has(shard.group));
+    const isPlacement = groups.has(status.placement?.group);
+    return html`
+      <${Notice} title="This number is no longer in use">
+        <${Sentence} value=${explanation} />
+        ${isPlacement && html`<p><a href=${href("shards", { id: status.placement.group })}>Placement group</a></p>`}
+      <//>
+      ${current.length > 0 && html`<${Card} title="Its successors" flush><${ShardTable} shards=${current} /><//>`}
+    `;
+  };
+  return html`<${Loaded} query=${query}>${content}<//>`;
+}
+
+function OneShard({ status, shard, id }) {
+  if (!shard) return isNumber(id) ? html`<${Successors} status=${status} id=${id} />` : html`<${NoSuchShard} />`;
   const commands = [
     ["Show it with its replicas", `shard show ${shard.group}`],
     ["Let another replica lead", `shard transfer-leader ${shard.group}`],
@@ -159,7 +188,7 @@ function OneShard({ status, shard }) {
 
 export function ShardsPage({ params }) {
   const { id } = params;
-  const query = useShards(/^\d{1,18}$/.test(id) ? id : undefined);
+  const query = useShards(isNumber(id) ? id : undefined);
   if (!id) {
     return html`<${Page} title="Shards" description="Ranges of keys, and the nodes that hold them."
       actions=${html`<${Filters} status=${query.data} params=${params} />`}>
@@ -169,6 +198,6 @@ export function ShardsPage({ params }) {
   const shard = query.data && [...query.data.shards, query.data.placement].find((each) => each?.group === id);
   return html`<${Page} title=${shard && !shard.namespace ? "Placement group" : `Shard ${plain(id, 20)}`}
     badge=${shard && !query.isOld && stateBadge(shard.state)} parent=${{ label: "Shards", href: href("shards") }}>
-    <${Loaded} query=${query}>${(status) => html`<${OneShard} status=${status} shard=${shard} />`}<//>
+    <${Loaded} query=${query}>${(status) => html`<${OneShard} status=${status} shard=${shard} id=${id} />`}<//>
   <//>`;
 }

@@ -70,7 +70,9 @@ def balance_bytes(cluster: ProjectedCluster) -> None:
             return
         group, donor, taker = move
         replicas = tuple(taker if node == donor else node for node in cluster.shards[group].replicas)
-        cluster.move(policy, group, replicas, f"{worst.text}: from node {donor} to node {taker}")
+        touched = [share for share in balances if share.node in (donor, taker)]
+        cause = max(touched, key=lambda share: (abs(share.skew), share.node))
+        cluster.move(policy, group, replicas, f"{cause.text}: from node {donor} to node {taker}")
 
 
 def skew_limit(cluster: ProjectedCluster) -> float:

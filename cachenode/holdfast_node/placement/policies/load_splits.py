@@ -18,7 +18,7 @@ from collections.abc import Iterable
 from statistics import median_low
 
 from holdfast_node.placement.cluster import PlannerRule, StoredShard, ids
-from holdfast_node.placement.plan import Kind, Phase, Plan
+from holdfast_node.placement.plan import BY_ADMIN, Kind, Phase, Plan
 from holdfast_node.placement.policies.projection import ProjectedCluster, ProjectedShard
 from holdfast_node.placement.policies.reported_loads import HOT_OPS_PER_S, ROUNDS, Trial
 from holdfast_node.placement.policies.split_and_merge import (
@@ -37,6 +37,8 @@ CORE_PERCENT_MIN = 80
 """How much of a core a new leader must be able to get, with what it uses already."""
 SPLIT_REST_MS = 60_000
 """Pause after any split, until the statistics show its effect."""
+MERGED_REST_MS = 10 * 60_000
+"""Pause after an operator's merge."""
 TRIAL_MS = 30_000
 """The time from the end of a split's plan until its effect is judged."""
 TRIAL_MS_MAX = 10 * 60_000
@@ -110,6 +112,8 @@ def _obstacle(cluster: ProjectedCluster, shard: ProjectedShard) -> str:
     """Returns why the shard cannot be split now regardless of the new leader, or '' if it can."""
     if undone := _undone_lately(cluster, shard.stored):
         return undone
+    if _was_merged_by_admin(cluster, shard.stored):
+        return f"an operator merged it less than {MERGED_REST_MS // 60_000} minutes ago"
     if cluster.now_ms - shard.stored.split_ms < SPLIT_REST_MS:
         return "it was split less than a minute ago"
     if _is_in_trial(cluster, shard.leader):
@@ -151,6 +155,12 @@ def _is_in_trial(cluster: ProjectedCluster, node: int) -> bool:
     nodes = cluster.content.nodes
     leaders = (n for trial in cluster.trials for n in (trial.leader, trial.new_leader) if n in nodes)
     return any(cluster.topology.machine(n) == cluster.topology.machine(node) for n in leaders)
+
+
+def _was_merged_by_admin(cluster: ProjectedCluster, shard: StoredShard) -> bool:
+    recent = (plan for plan in _plans(cluster) if cluster.now_ms - plan.ended_ms < MERGED_REST_MS)
+    merges = (plan for plan in recent if plan.kind is Kind.MERGE and plan.phase is Phase.DONE)
+    return any(plan.reason.startswith(BY_ADMIN) and _overlaps(plan, shard) for plan in merges)
 
 
 def _undone_lately(cluster: ProjectedCluster, shard: StoredShard) -> str:

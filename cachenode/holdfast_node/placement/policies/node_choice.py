@@ -32,14 +32,18 @@ from holdfast_node.placement.cluster import (
     Node,
     PlannerRule,
     Refusal,
-    ids,
     names_text,
 )
 from holdfast_node.placement.commands import CreateNamespace
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.namespaces import creation_refusal, shard_count_refusal
 from holdfast_node.placement.plan import Part
-from holdfast_node.placement.policies.projection import SHARD_BYTES, ProjectedCluster, ProjectedShard
+from holdfast_node.placement.policies.projection import (
+    SHARD_BYTES,
+    Obstacle,
+    ProjectedCluster,
+    ProjectedShard,
+)
 from holdfast_node.placement.policies.reported_loads import Loads
 
 PARTNER_SLACK = 1.05
@@ -74,6 +78,15 @@ def filled_up(
         return min(good, key=lambda node: (-topology.shared(node, chosen), fullness[node], node))
 
     return cluster.hosts.filled(stays, list(fullness), count, before, best)
+
+
+def joined_obstacles(subject: str, obstacles: Sequence[Obstacle]) -> Obstacle:
+    """Combines the obstacles of several nodes into one, which lasts if any of them does."""
+    texts = [obstacle.text for obstacle in obstacles[:REASONS_MAX]]
+    if len(obstacles) > REASONS_MAX:
+        texts.append(f"and {len(obstacles) - REASONS_MAX} more")
+    is_lasting = any(obstacle.is_lasting for obstacle in obstacles)
+    return Obstacle(f"{subject}, because {'; '.join(texts)}", is_lasting)
 
 
 def _unavailability(cluster: ProjectedCluster, node: int) -> tuple[bool, int, bool]:
@@ -303,6 +316,8 @@ def spread(cluster: ProjectedCluster) -> None:
     policy, held = PlannerRule.BALANCE, cluster.held()
     able = {node.id for node in cluster.participants()}
     domain_counts = cluster.topology.domain_counts(able)
+    staying = [node for node in cluster.content.members().values() if node.keeps_replicas]
+    all_domain_counts = cluster.topology.domain_counts({node.id for node in staying})
     waiting: dict[str, list[str]] = {}
     for shard in cluster.everything():
         if not shard.may_be_planned:
@@ -311,8 +326,11 @@ def spread(cluster: ProjectedCluster) -> None:
         count = replicas_permitted(cluster.hosts, namespace, len(shard.replicas), nodes)
         change = _better(cluster, shard, count, held, domain_counts)
         if change is None:
-            if why := _host_obstacle(cluster, shard, count, len(nodes)):
-                waiting.setdefault(why, []).append(shard.name)
+            candidates = [] if _is_spread(cluster, shard, all_domain_counts) else staying
+            obstacle = _swap_obstacle(cluster, shard, candidates, held)
+            if obstacle := obstacle or _host_obstacle(cluster, shard, count, len(nodes)):
+                cluster.hold_up(shard.stored.group, obstacle)
+                waiting.setdefault(obstacle.text, []).append(shard.name)
             continue
         if cluster.is_full(policy, shard):
             break
@@ -320,22 +338,52 @@ def spread(cluster: ProjectedCluster) -> None:
         for node in set(change.replicas) - set(shard.replicas):
             held[node] += shard.size
     for why, names in waiting.items():
-        cluster.explain_idle(policy, f"{names_text(names)}: {why}. {HOST_ADVICE}")
+        cluster.explain_idle(policy, f"{names_text(names)}: {why}")
 
 
-def _host_obstacle(cluster: ProjectedCluster, shard: ProjectedShard, count: int, available: int) -> str:
-    """Returns why the per-host replica limit blocks a better placement of a shard, or '' if it does not.
+def _is_spread(cluster: ProjectedCluster, shard: ProjectedShard, domain_counts: Sequence[int]) -> bool:
+    """Returns whether the replicas are spread as well as these numbers of zones, machines and hosts allow."""
+    fewest_pairs = tuple(_pairs_min(len(shard.replicas), count) for count in domain_counts)
+    return cluster.topology.crowding(shard.replicas) == fewest_pairs
+
+
+def _swap_obstacle(
+    cluster: ProjectedCluster, shard: ProjectedShard, nodes: Iterable[Node], held: Mapping[int, int]
+) -> Obstacle | None:
+    """Returns why the nodes that would spread a shard better cannot take it, or None if there are none."""
+    refused = []
+    for node in nodes:
+        obstacle = optional_move_obstacle(cluster, node, shard)
+        if obstacle is not None and _swapped(cluster, shard, [node], held):
+            refused.append(obstacle)
+    return joined_obstacles("no node can spread the replicas better", refused) if refused else None
+
+
+def optional_move_obstacle(cluster: ProjectedCluster, node: Node, shard: ProjectedShard) -> Obstacle | None:
+    """Returns why the node cannot take the shard in a move that must leave it plenty of memory."""
+    if obstacle := cluster.taker_obstacle(node, shard):
+        return obstacle
+    if cluster.stays_roomy(node.id, shard):
+        return None
+    return Obstacle(f"node {node.id} would have too little memory to spare: give it more")
+
+
+def _host_obstacle(
+    cluster: ProjectedCluster, shard: ProjectedShard, count: int, available: int
+) -> Obstacle | None:
+    """Returns why the per-host replica limit blocks a better placement of a shard, or None if it does not.
 
     `available` is the number of nodes that could hold the shard.
     """
     present = shard.replicas
     if cluster.hosts.excess(present):
-        return f"{cluster.hosts.majority_text(present)}, and no other host can take one now"
+        majority = cluster.hosts.majority_text(present)
+        return Obstacle(f"{majority}, and no other host can take one now. {HOST_ADVICE}")
     wanted = replicas_wanted(cluster.content.space_of(shard.stored), len(present), available)
     if wanted > count or count < len(present):
         have = count_text(len(present), "replica")
-        return f"{have}, because {wanted} would give one host the majority now"
-    return ""
+        return Obstacle(f"{have}, because {wanted} would give one host the majority now. {HOST_ADVICE}")
+    return None
 
 
 def _better(
@@ -356,13 +404,14 @@ def _better(
         # This move is necessary, so like a replacement it may fill a node's memory beyond `ROOMY`.
         replicas = _swapped(cluster, shard, cluster.takers(shard), held) or _reduced(cluster, shard, held)
         return _Change(replicas, f"it has {cluster.hosts.majority_text(present)}") if replicas else None
-    if count != len(present) or cluster.topology.crowding(present) == tuple(
-        _pairs_min(count, n) for n in domain_counts
-    ):
+    if count != len(present) or _is_spread(cluster, shard, domain_counts):
         return None
     roomy = [node for node in cluster.takers(shard) if cluster.stays_roomy(node.id, shard)]
     replicas = _swapped(cluster, shard, roomy, held)
-    return _Change(replicas, f"nodes {ids(present)} share a zone or host") if replicas else None
+    if replicas is None:
+        return None
+    (leaving,) = set(present) - set(replicas)
+    return _Change(replicas, f"node {leaving} shares a zone or host with another replica")
 
 
 def _crowding(cluster: ProjectedCluster, replicas: Collection[int]) -> tuple[int, ...]:

@@ -54,6 +54,13 @@ class Proposal(NamedTuple):
     transfer_to: int = 0
 
 
+class Obstacle(NamedTuple):
+    """Why a change does not happen now. If `is_lasting`, that may not end until an operator acts."""
+
+    text: str
+    is_lasting: bool = True
+
+
 class ProjectedShard(NamedTuple):
     """A shard or the placement group as it will be once all open and proposed plans are done.
 
@@ -112,6 +119,8 @@ class ProjectedCluster:
     Attributes:
         proposals: What the policies have proposed so far.
         idle: Why the policies do no more, as text for the operator.
+        obstacles: What holds up the most urgent change of each group that has to wait.
+        merge_obstacles: What holds up each queued merge, by plan.
         shards: The projected shards, by group.
         hosts: The rule that every choice of replicas obeys.
         placement: The placement group, which has replicas but neither keys nor load.
@@ -132,6 +141,8 @@ class ProjectedCluster:
         self.hosts = content.host_rule()
         self.proposals: list[Proposal] = []
         self.idle: list[str] = []
+        self.obstacles: dict[int, Obstacle] = {}
+        self.merge_obstacles: dict[int, Obstacle] = {}
         self.slots = content.planning.plans_max - len(content.plans)
         self.incoming: dict[int, list[int]] = {}
         self._coming_memory: Counter[int] = Counter()  # the memory of incoming copies, by node
@@ -172,17 +183,19 @@ class ProjectedCluster:
 
     # ---- proposals -------------------------------------------------------------------------------------
 
-    def move(self, policy: PlannerRule, group: int, replicas: Iterable[int], why: str) -> None:
-        """Proposes to move a shard or the placement group to the given nodes."""
+    def move(self, policy: PlannerRule, group: int, replicas: Iterable[int], why: str) -> Obstacle | None:
+        """Proposes to move a shard or the placement group to the given nodes, or returns why it must wait."""
         shard = self._shard(group)
         wanted = _led_by(shard.leader, tuple(replicas))
         stored = shard.stored
         assert self.hosts.allows(stored.replicas, wanted), "policies ask the host rule first"
-        if not self._propose(policy, why, Kind.MOVE, (group,), (Part(stored.start, stored.end, wanted),)):
-            return
+        part = Part(stored.start, stored.end, wanted)
+        if obstacle := self._propose(policy, why, Kind.MOVE, (group,), (part,)):
+            return obstacle
         for node in set(wanted) - set(stored.replicas):
             self.incoming.setdefault(node, []).append(shard.size)
         self._moved(group, wanted)
+        return None
 
     def split(self, policy: PlannerRule, group: int, key: bytes, right_leader: int, why: str) -> None:
         """Proposes a split at `key`. `right_leader` should lead the right part."""
@@ -192,11 +205,11 @@ class ProjectedCluster:
         right = Part(key, stored.end, _led_by(right_leader, stored.replicas))
         self._propose(policy, why, Kind.SPLIT, (group,), (left, right))
 
-    def merge(self, policy: PlannerRule, left: int, right: int, why: str) -> None:
-        """Proposes to merge two adjacent shards."""
+    def merge(self, policy: PlannerRule, left: int, right: int, why: str) -> Obstacle | None:
+        """Proposes to merge two adjacent shards, or returns why the merge must wait."""
         one, two = self.shards[left], self.shards[right]
         part = Part(one.stored.start, two.stored.end, _led_by(one.leader, one.stored.replicas))
-        self._propose(policy, why, Kind.MERGE, (left, right), (part,))
+        return self._propose(policy, why, Kind.MERGE, (left, right), (part,))
 
     def transfer(self, policy: PlannerRule, group: int, to_node: int, why: str) -> None:
         """Proposes a leadership transfer, which needs no plan."""
@@ -210,8 +223,8 @@ class ProjectedCluster:
 
     def _propose(
         self, policy: PlannerRule, why: str, kind: Kind, sources: tuple[int, ...], parts: tuple[Part, ...]
-    ) -> bool:
-        """Records a proposal, or returns False if it must wait, for example for disk space.
+    ) -> Obstacle | None:
+        """Records a proposal, or returns why it must wait, for example for disk space.
 
         Either way, no other policy tries these shards in this round.
         """
@@ -221,17 +234,32 @@ class ProjectedCluster:
             self._put(self._shard(group)._replace(is_taken=True))
         shape = Shape(kind, sources, parts, self.content.epoch)
         earlier = [each.shape for each in self.proposals if each.shape]
-        cordons = why_cordons_forbid(self.content, shape, self.now_ms)
-        if reason := cordons or disk_obstacle(self.content, self.loads, shape, earlier):
-            self.explain_idle(policy, reason)
-            return False
-        if not is_placement and self._blocks_replacements(parts, earlier):
-            obstacle = f"a plan for shard {sources[0]} would wait for a node that is down"
-            self.explain_idle(policy, f"{obstacle}, and the last free plan is kept for replacements")
-            return False
+        if obstacle := self._shape_obstacle(shape, earlier):
+            self.explain_idle(policy, obstacle.text)
+            for group in sources:
+                self.hold_up(group, obstacle)
+            return obstacle
+        for group in sources:
+            self.obstacles.pop(group, None)
         self.slots -= 1
         self.proposals.append(Proposal(policy, why, shape))
-        return True
+        return None
+
+    def _shape_obstacle(self, shape: Shape, earlier: list[Shape]) -> Obstacle | None:
+        if why := why_cordons_forbid(self.content, shape, self.now_ms):
+            return Obstacle(f"{why}: end a cordon with `holdfast node uncordon`")
+        if why := disk_obstacle(self.content, self.loads, shape, earlier):
+            if earlier or self.content.plans:  # they free space when they end
+                return Obstacle(why, is_lasting=False)
+            return Obstacle(f"{why}: delete keys, or enlarge the disk")
+        is_placement = shape.sources == (self.content.placement.group,)
+        if not is_placement and self._blocks_replacements(shape.targets, earlier):
+            down = [node for node in sorted(shape.targets[0].replicas) if self.loads.node(node).down_ms]
+            return Obstacle(
+                f"a plan for shard {shape.sources[0]} would wait for node {down[0]}, which is down, and the"
+                " last free plan is kept for replacements"
+            )
+        return None
 
     def _blocks_replacements(self, parts: tuple[Part, ...], earlier: list[Shape]) -> bool:
         """Returns whether this plan would leave every plan slot waiting for nodes that are down."""
@@ -245,17 +273,30 @@ class ProjectedCluster:
         """Records for the operator why a planner policy proposes no further changes."""
         self.idle.append(f"{policy.name.lower()}: {why}")
 
+    def hold_up(self, group: int, obstacle: Obstacle) -> None:
+        """Records why a change of the group waits, unless a more urgent policy has done so."""
+        self.obstacles.setdefault(group, obstacle)
+
     def is_full(self, policy: PlannerRule, shard: ProjectedShard | None = None) -> bool:
         """Returns whether the plan limit rules out another plan for `shard`, and records why if so."""
-        if self.slots > 0 or (shard is not None and shard.stored.is_placement):
+        obstacle = self.limit_obstacle(shard)
+        if obstacle is None:
             return False
+        self.explain_idle(policy, obstacle.text)
+        if shard is not None:
+            self.hold_up(shard.stored.group, obstacle)
+        return True
+
+    def limit_obstacle(self, shard: ProjectedShard | None = None) -> Obstacle | None:
+        """Returns why the plan limit rules out another plan for `shard`, or None if it does not."""
+        if self.slots > 0 or (shard is not None and shard.stored.is_placement):
+            return None
         why = f"{self.planning.plans_max} plans are open or proposed, which is the limit"
         plans = self.content.plans.values()
-        if sum(self.awaits_node(plan.targets[0].replicas) for plan in plans) >= self.planning.plans_max:
-            command = f"holdfast plan limits --plans-max {len(plans) + 1}"
-            why += f". They wait for nodes that are down: start these, or run `{command}`"
-        self.explain_idle(policy, why)
-        return True
+        if sum(self.awaits_node(plan.targets[0].replicas) for plan in plans) < self.planning.plans_max:
+            return Obstacle(why, is_lasting=False)
+        command = f"holdfast plan limits --plans-max {len(plans) + 1}"
+        return Obstacle(f"{why}. They wait for nodes that are down: start these, or run `{command}`")
 
     # ---- queries ---------------------------------------------------------------------------------------
 
@@ -291,19 +332,37 @@ class ProjectedCluster:
         return [node for node in self.participants() if not self.loads.node(node.id).disk_full]
 
     def takers(self, shard: ProjectedShard) -> list[Node]:
-        """Returns the nodes that can copy the shard now. The placement group is small, so it never waits."""
-        able = self.with_disk_space()
-        if shard.stored.is_placement:
-            return able
-        return [node for node in able if self.may_take(node.id, shard.size) and self.fits(node.id, shard)]
+        """Returns the nodes that can copy the shard now."""
+        nodes = (node for _, node in sorted(self.content.nodes.items()))
+        return [node for node in nodes if self.taker_obstacle(node, shard) is None]
 
-    def fits(self, node: int, shard: ProjectedShard) -> bool:
-        """Returns whether the node has the memory and disk for a replica, assuming that its caches evict."""
-        memory = self.loads.node(node).memory
+    def taker_obstacle(self, node: Node, shard: ProjectedShard) -> Obstacle | None:
+        """Returns why the node cannot copy the shard now, or None if it can.
+
+        The placement group is small, so it waits neither for room nor for other copies.
+        """
+        load, name = self.loads.node(node.id), f"node {node.id}"
+        if why := node.why_no_replica(self.now_ms):
+            return Obstacle(f"{name} {why}")
+        if load.down_ms is None:
+            return Obstacle(f"{name} has sent no report yet", is_lasting=False)
+        if load.down_ms:
+            return Obstacle(f"{name} is down: start it")
+        if load.disk_full:
+            return Obstacle(f"{name} has a full disk, or one that hangs: repair that")
+        return None if shard.stored.is_placement else self._room_obstacle(node.id, shard)
+
+    def _room_obstacle(self, node: int, shard: ProjectedShard) -> Obstacle | None:
+        """Returns why the node has no room for a replica now, assuming that its caches evict."""
+        memory, name = self.loads.node(node).memory, f"node {node}"
         if memory.disk is not None and not memory.disk.fits(shard.size, sum(self.incoming.get(node, ()))):
-            return False
+            return Obstacle(f"{name} has too little disk space: enlarge its disk, or delete keys")
         wanted = memory.kept_bytes + self._coming_memory[node] + shard.memory_bytes
-        return not memory.limit_bytes or wanted <= KEPT_SHARE * memory.keys_bytes_max
+        if memory.limit_bytes and wanted > KEPT_SHARE * memory.keys_bytes_max:
+            return Obstacle(f"{name} has too little memory: give it more, or delete keys")
+        if not self.may_take(node, shard.size):
+            return Obstacle(f"{name} is busy with other copies", is_lasting=False)
+        return None
 
     def stays_roomy(self, node: int, shard: ProjectedShard) -> bool:
         """Returns whether the node would still have plenty of memory with a replica of the shard."""

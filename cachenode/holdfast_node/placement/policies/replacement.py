@@ -9,23 +9,23 @@ first. reported_loads.py defines when a node is down.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 from holdfast._shared.hosts import HOST_ADVICE
+from holdfast._shared.text import count_text
 
 from holdfast_node.placement.cluster import (
     REPLICAS_DEFAULT,
     START_OR_RECOVER,
+    WEIGHT_DEFAULT,
     Node,
     PlannerRule,
     ids,
     names_text,
 )
-from holdfast_node.placement.content import Content
 from holdfast_node.placement.plan import Kind, Phase
-from holdfast_node.placement.policies.node_choice import filled_up
-from holdfast_node.placement.policies.projection import ProjectedCluster, ProjectedShard
-from holdfast_node.placement.policies.reported_loads import Loads
+from holdfast_node.placement.policies.node_choice import filled_up, joined_obstacles
+from holdfast_node.placement.policies.projection import Obstacle, ProjectedCluster, ProjectedShard
 
 
 def lost_nodes(cluster: ProjectedCluster) -> dict[int, str]:
@@ -65,8 +65,23 @@ def replace(cluster: ProjectedCluster) -> None:
 
 def drain(cluster: ProjectedCluster) -> None:
     """Moves replicas off draining nodes."""
-    draining = {node.id: "is being drained" for node in cluster.content.members().values() if node.draining}
-    _move_away(cluster, PlannerRule.DRAIN, draining, lambda s: not s.is_taken and not s.is_settling)
+    _move_away(cluster, PlannerRule.DRAIN, _draining(cluster), lambda s: not s.is_taken and not s.is_settling)
+
+
+def _draining(cluster: ProjectedCluster) -> dict[int, str]:
+    return {node.id: "is being drained" for node in cluster.content.members().values() if node.draining}
+
+
+def hold_up_paused(cluster: ProjectedCluster) -> None:
+    """Records which replicas stay on their nodes because the policy that would move them is paused."""
+    for policy, leaving in ((PlannerRule.DRAIN, _draining), (PlannerRule.REPLACE, lost_nodes)):
+        if policy not in cluster.planning.paused:
+            continue
+        name, nodes = policy.name.lower(), leaving(cluster).keys()
+        obstacle = Obstacle(f"the policy {name} is paused: run `holdfast plan resume {name}`")
+        for shard in cluster.everything():
+            if not nodes.isdisjoint(shard.replicas):
+                cluster.hold_up(shard.stored.group, obstacle)
 
 
 def _move_away(
@@ -86,23 +101,35 @@ def _move_away(
     waiting: dict[str, list[str]] = {}
     for shard in hit:
         group = shard.stored.group
-        if not shard.is_served or cluster.loads.lacks_majority(shard.stored.replicas):
-            cluster.explain_idle(
-                policy, f"{shard.name} cannot move without a majority of its replicas. {START_OR_RECOVER}"
-            )
-            continue
-        if cluster.is_full(policy, shard):
-            return
-        wanted = _successors(cluster, shard, leaving, cluster.takers(shard), held)
-        if wanted is None:
-            waiting.setdefault(_obstacle(cluster, shard, leaving, held), []).append(shard.name)
+        choice = _choose(cluster, shard, leaving, held)
+        if isinstance(choice, Obstacle):
+            cluster.hold_up(group, choice)
+            waiting.setdefault(choice.text, []).append(shard.name)
             continue
         node = next(node for node in shard.replicas if node in leaving)
-        cluster.move(policy, group, wanted, f"node {node} {leaving[node]}")
-        for newcomer in set(wanted) - set(shard.replicas):
+        cluster.move(policy, group, choice, f"node {node} {leaving[node]}")
+        for newcomer in set(choice) - set(shard.replicas):
             held[newcomer] += shard.size
     for why, names in waiting.items():
-        cluster.explain_idle(policy, f"no node can take the replicas of {names_text(names)} now: {why}")
+        cluster.explain_idle(policy, f"{names_text(names)}: {why}")
+
+
+def _choose(
+    cluster: ProjectedCluster, shard: ProjectedShard, leaving: Collection[int], held: Mapping[int, int]
+) -> tuple[int, ...] | Obstacle:
+    """Returns the nodes to which the shard can move now, or why it cannot.
+
+    The plan limit comes last, so that it does not hide an obstacle that needs an operator.
+    """
+    if cluster.loads.lacks_majority(shard.stored.replicas):
+        down = [node for node in sorted(shard.stored.replicas) if cluster.loads.node(node).down_ms]
+        return Obstacle(f"a move needs a majority, and nodes {ids(down)} are down. {START_OR_RECOVER}")
+    if not shard.is_served:
+        return Obstacle("no leader with a majority has reported yet", is_lasting=False)
+    wanted = _successors(cluster, shard, leaving, cluster.takers(shard), held)
+    if wanted is None:
+        return _why_no_successors(cluster, shard, leaving, held)
+    return cluster.limit_obstacle(shard) or wanted
 
 
 def _successors(
@@ -115,7 +142,7 @@ def _successors(
     """Returns the shard's nodes with the leaving ones replaced, or None if too few can replace them."""
     present = shard.replicas
     stays = [node for node in present if node not in leaving]
-    able = [node for node in takers if node.id not in leaving]
+    able = [node for node in takers if node.id not in present or node.id in stays]
     wanted = filled_up(cluster, stays, able, len(present), held, present)
     if wanted is None and shard.stored.is_placement and len(present) > REPLICAS_DEFAULT:
         # Too few nodes are left for five. Three that are up survive as many further failures.
@@ -123,47 +150,31 @@ def _successors(
     return wanted
 
 
-def _are_enough(takers: list[Node], shard: ProjectedShard, leaving: Collection[int]) -> bool:
-    """Returns whether there are enough candidates to replace a shard's leaving nodes, ignoring hosts."""
-    free = [node for node in takers if node.id not in shard.replicas]
-    return len(free) >= sum(node in leaving for node in shard.replicas)
-
-
-def _obstacle(
+def _why_no_successors(
     cluster: ProjectedCluster, shard: ProjectedShard, leaving: Collection[int], held: Mapping[int, int]
-) -> str:
-    """Explains why no node can take over the shard's leaving replicas."""
-    if not _are_enough(cluster.takers(shard), shard, leaving):
-        return "the others are full, busy with copies, or have one already"
-    if _successors(cluster, shard, leaving, cluster.participants(), held):
-        return "the nodes that would give no host the majority are full, or busy with copies"
-    return f"one host would get the majority. {HOST_ADVICE}"
+) -> Obstacle:
+    """Explains why no node can take the shard's leaving replicas, by choosing again with other nodes."""
+    present, nodes = shard.replicas, cluster.content.nodes
+    takers = cluster.takers(shard)
+    outside = [node for _, node in sorted(nodes.items()) if node.id not in present and not node.gone]
+    refused = {node.id: why for node in outside if (why := cluster.taker_obstacle(node, shard))}
 
+    def would_do(numbers: Iterable[int]) -> bool:
+        more = [nodes[number]._replace(weight=WEIGHT_DEFAULT) for number in numbers]
+        return _successors(cluster, shard, leaving, takers + more, held) is not None
 
-def drain_warnings(content: Content, loads: Loads, now_ms: int, node: int) -> list[str]:
-    """Returns warnings about replicas that a drain cannot move, and about its effect on the hosts."""
-    drained = Content()
-    content.copy_into(drained)
-    drained.nodes[node] = content.nodes[node]._replace(draining=True)
-    cluster = ProjectedCluster(drained, loads, now_ms)
-    able, held = cluster.participants(), cluster.held()
-    leaving = {each.id for each in drained.nodes.values() if each.draining}
-    staying = [each for each in drained.members().values() if each.keeps_replicas]
-    own = [shard for shard in cluster.everything() if node in shard.replicas]
-    warnings = []
-    if content.host_rule().applies and not cluster.hosts.applies and len(able) >= REPLICAS_DEFAULT:
-        warnings.append("Warning: only two hosts remain, so the loss of one can stop shards and lose writes")
-    if stuck := [s.name for s in own if not (s.stored.is_placement or _are_enough(staying, s, leaving))]:
-        warnings.append(f"Warning: no other node can take its replicas of {names_text(stuck)}: add a node")
-    waiting = [
-        shard.name
-        for shard in own
-        if _are_enough(able, shard, leaving) and _successors(cluster, shard, leaving, able, held) is None
-    ]
-    if waiting and cluster.hosts.applies:
-        why = f"must wait, because one host would get the majority. {HOST_ADVICE}"
-        warnings.append(f"Warning: its replicas of {names_text(waiting)} {why}")
-    return warnings
+    passing = [number for number, why in refused.items() if not why.is_lasting]
+    for candidates in (passing, list(refused)):
+        if candidates and would_do(candidates):
+            # Only if no single node is enough, all of them are named.
+            helpful = [number for number in candidates if would_do([number])] or candidates
+            return joined_obstacles("no node can take a replica", [refused[number] for number in helpful])
+    if len(outside) >= sum(node in leaving for node in present):
+        return Obstacle(f"one host would get the majority. {HOST_ADVICE}")
+    advice = "add a node"
+    if not shard.stored.is_placement and len(present) > 1:
+        advice += f", or lower the `--replicas` of namespace {shard.stored.namespace}"
+    return Obstacle(f"too few nodes are left for {count_text(len(present), 'replica')}: {advice}")
 
 
 def stuck_plans(cluster: ProjectedCluster) -> Iterator[tuple[int, str]]:

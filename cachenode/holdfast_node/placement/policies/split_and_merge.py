@@ -10,13 +10,16 @@ No policy splits inside a unit. Busy shards are split in load_splits.py.
 from __future__ import annotations
 
 import itertools
+from collections.abc import Callable
+from functools import partial
 
 from holdfast._shared.text import size_text
 from holdfast.keys import KeyRange
 
 from holdfast_node.config import SHARDS_MAX
-from holdfast_node.placement.cluster import PlannerRule, ids
-from holdfast_node.placement.policies.projection import ProjectedCluster, ProjectedShard
+from holdfast_node.placement.cluster import Node, PlannerRule, ids
+from holdfast_node.placement.policies.node_choice import joined_obstacles, optional_move_obstacle
+from holdfast_node.placement.policies.projection import Obstacle, ProjectedCluster, ProjectedShard
 
 SHARDS_IN_MEMORY = 8
 """The divisor of a node's memory that gives the largest size of a non-evicting shard.
@@ -196,9 +199,10 @@ def _merge_obstacle(cluster: ProjectedCluster, left: ProjectedShard, right: Proj
     down = [node for node in {*left.replicas, *right.replicas} if not cluster.is_up(node)]
     if down:
         return f"nodes {ids(sorted(down))} are down"
-    if set(left.replicas) != set(right.replicas) and not _mover_and_stayer(cluster, left, right):
-        return "neither can move to the nodes of the other now"
-    return ""
+    if set(left.replicas) == set(right.replicas):
+        return ""
+    pair = mover_and_stayer(cluster, left, right, partial(optional_move_obstacle, cluster))
+    return pair.text if isinstance(pair, Obstacle) else ""
 
 
 def _propose_merge(cluster: ProjectedCluster, left: ProjectedShard, right: ProjectedShard) -> None:
@@ -207,8 +211,8 @@ def _propose_merge(cluster: ProjectedCluster, left: ProjectedShard, right: Proje
     if set(left.replicas) == set(right.replicas):
         cluster.merge(PlannerRule.MERGE, left.stored.group, right.stored.group, why)
         return
-    pair = _mover_and_stayer(cluster, left, right)
-    assert pair is not None, "checked before"
+    pair = mover_and_stayer(cluster, left, right, partial(optional_move_obstacle, cluster))
+    assert not isinstance(pair, Obstacle), "checked before"
     mover, stayer = pair
     cluster.move(
         PlannerRule.MERGE, mover.stored.group, stayer.replicas, f"{why}; they must be on the same nodes first"
@@ -217,16 +221,35 @@ def _propose_merge(cluster: ProjectedCluster, left: ProjectedShard, right: Proje
     cluster.keep(stayer.stored.group)
 
 
-def _mover_and_stayer(
-    cluster: ProjectedCluster, left: ProjectedShard, right: ProjectedShard
-) -> tuple[ProjectedShard, ProjectedShard] | None:
+TakerObstacle = Callable[[Node, ProjectedShard], Obstacle | None]
+
+
+def mover_and_stayer(
+    cluster: ProjectedCluster, left: ProjectedShard, right: ProjectedShard, taker_obstacle: TakerObstacle
+) -> tuple[ProjectedShard, ProjectedShard] | Obstacle:
     """Picks which of two shards moves to the other's nodes for a merge, preferring the smaller.
 
-    Returns (mover, stayer), or None if neither can move.
+    Returns (mover, stayer), or why neither can move.
     """
+    obstacles = []
     for mover, stayer in sorted(((left, right), (right, left)), key=lambda pair: pair[0].size):
-        takers = {node.id for node in cluster.takers(mover) if cluster.stays_roomy(node.id, mover)}
-        has_capacity = set(stayer.replicas) - set(mover.replicas) <= takers
-        if has_capacity and cluster.hosts.allows(mover.replicas, stayer.replicas):
+        obstacle = _joining_obstacle(cluster, mover, stayer, taker_obstacle)
+        if obstacle is None:
             return mover, stayer
-    return None
+        obstacles.append(obstacle)
+    is_lasting = all(obstacle.is_lasting for obstacle in obstacles)
+    return Obstacle("; and ".join(obstacle.text for obstacle in obstacles), is_lasting)
+
+
+def _joining_obstacle(
+    cluster: ProjectedCluster, mover: ProjectedShard, stayer: ProjectedShard, taker_obstacle: TakerObstacle
+) -> Obstacle | None:
+    """Returns why `mover` cannot move to the nodes of `stayer`, or None if it can."""
+    subject = f"{mover.name} cannot move to the nodes of {stayer.name}"
+    if len(stayer.replicas) < min(len(mover.replicas), cluster.content.space_of(mover.stored).replicas):
+        return Obstacle(f"{subject}, because it would lose replicas")
+    if not cluster.hosts.allows(mover.replicas, stayer.replicas):
+        return Obstacle(f"{subject}, because that would put {cluster.hosts.majority_text(stayer.replicas)}")
+    newcomers = (cluster.content.nodes[node] for node in stayer.replicas if node not in mover.replicas)
+    refused = [obstacle for node in newcomers if (obstacle := taker_obstacle(node, mover))]
+    return joined_obstacles(subject, refused) if refused else None

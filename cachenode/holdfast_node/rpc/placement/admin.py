@@ -1,6 +1,6 @@
 """The methods of holdfast.v1.Placement that manage plans, nodes, namespaces and the planner.
 
-They run on the leader of the placement group; leader.py takes them there.
+They run on the leader of the placement group; leader.py takes them there. plan_calls.py has those of plans.
 """
 
 from __future__ import annotations
@@ -24,23 +24,21 @@ from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.joining import UNCONFIRMED
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import commands
-from holdfast_node.placement.admin_plans import AdminPlanner
-from holdfast_node.placement.cluster import START_OR_RECOVER, Node, Refusal, ids, labels_of
+from holdfast_node.placement.cluster import Node, Refusal, labels_of
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.nodes import address_taken, removal_refusal, too_old
-from holdfast_node.placement.plan import Kind, Shape
-from holdfast_node.placement.plans import as_plan
+from holdfast_node.placement.obstacles import drain_warnings
 from holdfast_node.placement.policies.memory_fit import memory_refusal
 from holdfast_node.placement.policies.node_choice import new_namespace, shortage_warnings
 from holdfast_node.placement.policies.planner import propose
-from holdfast_node.placement.policies.replacement import drain_warnings
 from holdfast_node.placement.state import PlacementState
+from holdfast_node.placement.successors import current_id
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.placement import convert as placement_convert
-from holdfast_node.rpc.placement import name_reuse
+from holdfast_node.rpc.placement import name_reuse, plan_calls
 from holdfast_node.rpc.placement.access_service import AccessWriter
 from holdfast_node.rpc.placement.confirmation import confirm_settings
 from holdfast_node.rpc.placement.leader import LeaderAction, LeaderCalls, Leading
@@ -49,10 +47,7 @@ LIST_TIMEOUT_S = 1.0
 CONFIRM_TIMEOUT_S = 1.0
 """How long a new node has to answer at its address."""
 REPORT_WAITS, REPORT_WAIT_S = 20, 0.05
-PLANS_DEFAULT = 100
-PLANS_MAX = 1000
 PORT_MAX = 65_535
-BY_ADMIN = "requested by an administrator"
 
 
 class PlacementAdmin:
@@ -76,13 +71,15 @@ class PlacementAdmin:
 
     def handlers(self) -> dict[str, Handler]:
         """Returns the handlers by method name."""
+        plans = plan_calls.PlanCalls(self._leader, self._propose_if_it_fits)
         acts: dict[str, LeaderAction] = {
-            "SplitShard": self._after_reports(self._reshape),
-            "MergeShards": self._after_reports(self._reshape),
-            "MoveShard": self._after_reports(self._reshape),
-            "ListPlans": self._list_plans,
-            "GetPlan": self._get_plan,
-            "CancelPlan": self._cancel_plan,
+            "SplitShard": self._after_reports(plans.reshape),
+            "MergeShards": self._after_reports(plans.reshape),
+            "MoveShard": self._after_reports(plans.reshape),
+            "GetSuccessors": plan_calls.get_successors,
+            "ListPlans": plan_calls.list_plans,
+            "GetPlan": plan_calls.get_plan,
+            "CancelPlan": plans.cancel,
             "JoinCluster": self._join_in_turn,
             "AddNode": self._add_node,
             "SetNode": self._set_node,
@@ -129,56 +126,6 @@ class PlacementAdmin:
             if refusal := _memory_refusal(leading, command):
                 raise placement_convert.refusal(refusal)
             return await self._leader.propose(leading, command, dry_run)
-
-    # ---- plans -----------------------------------------------------------------------------------------
-
-    async def _reshape(self, leading: Leading, request: Any) -> Any:
-        planner = AdminPlanner(leading.state, leading.loads, leading.now_ms)
-        shape: Shape = placement_convert.requested_shape(planner, request)
-        responses = {
-            pb.SplitShardRequest: pb.SplitShardResponse,
-            pb.MergeShardsRequest: pb.MergeShardsResponse,
-            pb.MoveShardRequest: pb.MoveShardResponse,
-        }
-        command = commands.StartPlan(shape, BY_ADMIN, leading.now_ms, by_hand=True)
-        plan = (await self._propose_if_it_fits(leading, command, request.dry_run)).plan
-        assert plan is not None, "a plan that has started"
-        if request.dry_run:  # it has no ids yet
-            plan = as_plan(leading.state, shape, reason=BY_ADMIN, when_ms=leading.now_ms)
-        response = responses[type(request)](plan=placement_convert.plan_message(leading.state, plan))
-        if shape.kind is Kind.MERGE:
-            size_bytes = sum(_size_bytes(leading, group) for group in shape.sources)
-            namespace = leading.state.namespaces[plan.namespace]
-            response.warnings.extend(placement_convert.above_budget(namespace, "the new shard", size_bytes))
-        return response
-
-    async def _list_plans(self, leading: Leading, request: Any) -> Any:
-        if request.limit > PLANS_MAX:
-            raise messages.invalid("limit", f"may be {PLANS_MAX}, is {request.limit}")
-        state = leading.state
-        plans = sorted(state.plans.values(), key=lambda plan: -plan.id)
-        if request.ended:
-            plans += reversed(state.ended.values())
-        listed = plans[: request.limit or PLANS_DEFAULT]
-        return pb.ListPlansResponse(plans=[self._plan(leading, plan) for plan in listed])
-
-    async def _get_plan(self, leading: Leading, request: Any) -> Any:
-        plan = leading.state.plan(request.id)
-        if plan is None:
-            raise messages.invalid(
-                "id", f"{request.id} is not the id of a plan; `holdfast plan list` shows all plans"
-            )
-        return pb.GetPlanResponse(plan=self._plan(leading, plan))
-
-    def _plan(self, leading: Leading, plan: Any) -> pb.Plan:
-        progress = leading.controller.progress.get(plan.id, "")
-        return placement_convert.plan_message(leading.state, plan, progress)
-
-    async def _cancel_plan(self, leading: Leading, request: Any) -> Any:
-        command = commands.CancelPlan(request.id, "cancelled by an administrator", leading.now_ms)
-        answer = await self._leader.propose(leading, command, dry_run=False)
-        assert answer.plan is not None, "a plan that was named"
-        return pb.CancelPlanResponse(plan=self._plan(leading, answer.plan))
 
     # ---- nodes -----------------------------------------------------------------------------------------
 
@@ -316,10 +263,7 @@ class PlacementAdmin:
             if refusal := _memory_refusal(leading, command):  # the drain waits, and never overfills a node
                 notes.append(f"Warning: {refusal.message}")
         answer = await self._leader.propose(leading, command, request.dry_run)
-        state, explanation = leading.state, ". ".join([answer.explanation, *notes])
-        held = state.groups_on(request.node) if request.draining else ()
-        if stuck := [group for group in held if leading.loads.lacks_majority(state.shards[group].replicas)]:
-            explanation += f". Shards {ids(stuck)} have no majority, and cannot move. {START_OR_RECOVER}"
+        explanation = ". ".join([answer.explanation, *notes])
         return pb.SetNodeResponse(node=self._node(leading, answer), explanation=explanation)
 
     async def _remove_node(self, leading: Leading, request: Any) -> Any:
@@ -458,7 +402,7 @@ class PlacementAdmin:
         if request.uncompressed and was_compressed:
             notes += placement_convert.unpacking_notes(answer.namespace, message)
         if _decides_eviction(command) and shards:
-            size_bytes, group = max((_size_bytes(leading, each.group), each.group) for each in shards)
+            size_bytes, group = max((leading.size_bytes(each.group), each.group) for each in shards)
             notes += placement_convert.above_budget(answer.namespace, f"Warning: shard {group}", size_bytes)
         if request.HasField("replicas"):
             notes += shortage_warnings(leading.state, leading.loads, leading.now_ms, answer.namespace)
@@ -502,7 +446,7 @@ class PlacementAdmin:
         return pb.SetPlanningResponse(planning=placement_convert.planning_message(planning))
 
     async def _explain(self, leading: Leading, _: Any) -> Any:
-        result = propose(leading.state, leading.loads, leading.now_ms, leading.controller.memory)
+        result = propose(leading.state, leading.loads, leading.now_ms, leading.controller.last_round.memory)
         idle = list(result.idle)
         if silent := sorted(leading.state.shards.keys() - leading.loads.current_shards().keys()):
             what = f"size and load of {count_text(len(silent), 'shard')}, such as {silent[0]}, are not known"
@@ -518,10 +462,6 @@ class PlacementAdmin:
 
 def _memory_refusal(leading: Leading, command: commands.Command) -> Refusal | None:
     return memory_refusal(leading.state, leading.state.after(command), leading.loads, leading.now_ms)
-
-
-def _size_bytes(leading: Leading, group: int) -> int:
-    return load.bytes if (load := leading.loads.shards.get(group)) else 0
 
 
 def _check_not_mirrored(command: commands.SetNamespace, mirror: Mirror) -> None:
@@ -548,8 +488,11 @@ def _sizes_age_s(leading: Leading, request: Any) -> float:
     """
     state, loads = leading.state, leading.loads
     if isinstance(request, pb.SplitShardRequest) and request.middle:
-        if (load := loads.shards.get(request.group)) is None:
-            return math.inf if request.group in state.shards else 0.0
+        group = current_id(state, request.group, "group")
+        if isinstance(group, Refusal) or group not in state.shards:
+            return 0.0
+        if (load := loads.shards.get(group)) is None:
+            return math.inf
         leaders = {load.leader}
     elif isinstance(request, pb.SetNamespaceRequest) and _may_need_memory(request):
         leaders = {load.leader for load in loads.current_shards().values()}
@@ -577,6 +520,7 @@ def node_message(leading: Leading, number: int) -> pb.Node:
         bytes=sum(loads[group].bytes for group in held if group in loads),
         heard_ms_ago=max(load.heard_ms_ago, 1) if number in leading.controller.last_reports else 0,
         uncounted_shards=sum(group not in loads for group in held),
+        obstacles=[obstacle._asdict() for obstacle in leading.obstacles().of_node(number)],
     )
     if not load.is_outdated:
         node.busy_percent, node.memory_full = load.busy_percent, load.memory.is_full

@@ -66,14 +66,10 @@ def convert_text(request: Any) -> None:
         del request.cuts_text[:]
 
 
-def requested_shape(
-    planner: AdminPlanner, request: pb.SplitShardRequest | pb.MergeShardsRequest | pb.MoveShardRequest
-) -> Shape:
+def requested_shape(planner: AdminPlanner, request: pb.SplitShardRequest | pb.MoveShardRequest) -> Shape:
     """Returns the shape of the plan that a request describes, or raises HoldfastError."""
     if isinstance(request, pb.SplitShardRequest):
         shape = _requested_split(planner, request)
-    elif isinstance(request, pb.MergeShardsRequest):
-        shape = planner.merge(request.group, request.other)
     elif request.nodes and (request.from_node or request.to_node):
         raise messages.invalid(
             "nodes", "excludes from_node and to_node: name the target nodes in one of the two ways"

@@ -46,6 +46,7 @@ from holdfast_node.placement.cluster import START_OR_RECOVER, Refusal, ids
 from holdfast_node.placement.commands import Command, level_needed
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.controller import PlacementController
+from holdfast_node.placement.obstacles import Obstacles
 from holdfast_node.placement.policies.reported_loads import Loads
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.requests.call import Call
@@ -76,6 +77,13 @@ class Leading(NamedTuple):
     loads: Loads
     now_ms: int
     call: Call
+
+    def size_bytes(self, group: int) -> int:
+        """Returns the reported size of a shard, or 0 if there is no report."""
+        return load.bytes if (load := self.loads.shards.get(group)) else 0
+
+    def obstacles(self) -> Obstacles:
+        return Obstacles(self.state, self.loads, self.controller.last_round, self.controller.progress)
 
 
 LeaderAction = Callable[[Leading, Any], Awaitable[Any]]

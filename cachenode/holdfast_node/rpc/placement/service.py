@@ -32,6 +32,7 @@ from holdfast_node.rpc.placement.admin import PlacementAdmin
 from holdfast_node.rpc.placement.digests import DigestComputer, set_digest
 from holdfast_node.rpc.placement.leader import LeaderCalls
 from holdfast_node.rpc.placement.node_view import NodeView
+from holdfast_node.rpc.placement.plan_calls import get_successors
 from holdfast_node.rpc.placement.upgrade import UpgradeCalls
 from holdfast_node.rpc.placement.usage import UsageCalls
 from holdfast_node.run_in_slices import collect_in_slices
@@ -260,6 +261,7 @@ class PlacementService:
 
     async def transfer_leader(self, request: pb.TransferLeaderRequest, call: Call) -> Any:
         """Transfers a leadership. Only the leader can do that, so other nodes forward the call to it."""
+        request.group = await self._current_id(request.group, call)
         try:
             return await self._transfer(request)
         except HoldfastError as exc:
@@ -271,6 +273,18 @@ class PlacementService:
         return await self._forwarder.forward(
             leader, request, timeout_s, caller=call.caller.forwarded(), is_write=True
         )
+
+    async def _current_id(self, group: int, call: Call) -> int:
+        """Returns the id that a shard has after its moves. Raises INVALID if it has ended in another way."""
+        is_known = self._context.routing.map.group(group) or group == self._core.addresses.placement_group
+        if is_known or call.is_forwarded:
+            return group
+        answer = await self.leader.if_led(get_successors, pb.GetSuccessorsRequest(group=group), call)
+        if answer is None:
+            return group
+        if len(answer.shards) != 1 or any(plan.kind != pb.Plan.KIND_MOVE for plan in answer.plans):
+            raise error(Reason.INVALID, f"{answer.explanation}: name the shard that you mean", field="group")
+        return int(answer.shards[0].group)
 
     def _leader_in(self, shards: Sequence[MapEntry]) -> str:
         """Returns the address of the shard's leader, or else of another replica, or "" if none is known."""
@@ -296,7 +310,7 @@ class PlacementService:
         if timeout_ms > limits.TIMEOUT_MS_MAX:
             raise messages.invalid("timeout_ms", f"may be {limits.TIMEOUT_MS_MAX}, is {timeout_ms}")
         leader = await self._cluster.transfer(request.group, request.to_node or None, timeout_ms / 1000)
-        return pb.TransferLeaderResponse(leader=leader)
+        return pb.TransferLeaderResponse(leader=leader, group=request.group)
 
 
 def _node_message(view: NodeView) -> pb.Node:

@@ -62,10 +62,10 @@ def merged(lists: Mapping[int, Sequence[Event]]) -> list[Event]:
         part for node in lost for each in lost[node] for part in _unexplained(each, down[node], losses[node])
     ]
     others = [event for event in events if event.kind != kinds.LOST and not _is_illusion(event, losses, down)]
-    return sorted([*others, *_named(unexplained)], key=_recency, reverse=True)
+    return sorted([*others, *_named(unexplained)], key=recency, reverse=True)
 
 
-def _recency(event: Event) -> tuple[int, bool]:
+def recency(event: Event) -> tuple[int, bool]:
     """Returns the sort key of an event.
 
     A repeating event stays on top. If a stop and a start share a millisecond, the start counts as later.

@@ -24,12 +24,14 @@ from holdfast.v1 import cluster_pb2 as pb
 
 from holdfast_node.monitoring.namespace_traffic import Namespaces
 from holdfast_node.node.node import NodeCore
-from holdfast_node.placement.plan import Kind, Phase, Plan
+from holdfast_node.placement.plan import Phase
+from holdfast_node.rpc.placement.convert import plan_message
 from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.status.answer import severity_number
 from holdfast_node.status.events import event_list as kinds
 from holdfast_node.status.events.event_list import Event, EventList, Subject, subject_of
 from holdfast_node.status.events.event_store import NOTICE, WARNING, EventStore, version_event
+from holdfast_node.status.events.plan_events import plan_event
 from holdfast_node.status.events.samples import NAMESPACES_MAX, STEP_MS
 from holdfast_node.status.gathering import Gathered
 
@@ -62,7 +64,6 @@ _OF_NODES: Final = FOUND_KINDS | {
 """The findings that depend on neither the placement leader's response nor the jobs."""
 _NEED_NO_STATS: Final = _OF_NODES | {"plan-overdue", "worker-lost"}
 """The findings that, like those of jobs, can be checked even if a node does not answer."""
-_DONE: Final = {Kind.SPLIT: "split", Kind.MERGE: "merged", Kind.MOVE: "moved"}
 
 
 class Recorder:
@@ -213,7 +214,9 @@ class Recorder:
     def _record_plans(self, now_ms: int) -> None:
         """Records newly ended plans with their own times, on each node that has a placement replica."""
         header, placement = self._event_store.header, self._core.placement
-        ended = placement.state.ended if placement is not None else {}
+        if placement is None:
+            return
+        ended = placement.state.ended
         if not ended or next(reversed(ended)) == header.plan:
             return
         plans = list(ended.values())
@@ -221,8 +224,10 @@ class Recorder:
             plans = plans[list(ended).index(header.plan) + 1 :]
         else:  # the replica is far ahead of the event store, or still behind it
             plans = [plan for plan in plans if plan.ended_ms > header.plan_ms]
-        for plan in plans:
-            self._events.add(*_plan_event(plan, now_ms))
+        for before, plan in zip([None, *plans], plans, strict=False):
+            # A queued merge ends with the plan that has carried it out, which is the same event.
+            if before is None or plan.phase is not Phase.DONE or plan.targets != before.targets:
+                self._events.add(*plan_event(plan_message(placement.state, plan), now_ms))
             header.plan, header.plan_ms = plan.id, plan.ended_ms
 
     # ---- charts ----------------------------------------------------------------------------------------
@@ -331,27 +336,3 @@ def record_findings(
 def _lost(node: int, now_ms: int) -> Event:
     """Builds a node-lost event, whose text merging.py fills in later."""
     return Event(time_ms=now_ms, kind=kinds.LOST, severity=WARNING, node=node)
-
-
-def _plan_event(plan: Plan, now_ms: int) -> tuple[Event, str]:
-    """Builds the event for an ended plan, and the text to use if it is coalesced with others."""
-    ids = " and ".join(str(source.group) for source in plan.sources)
-    place = f"of {plan.namespace}" if plan.namespace else "(the placement group)"
-    shards, topic = f"shard{'s' * (len(plan.sources) > 1)} {ids} {place}", plan.kind.name.lower()
-    if plan.phase is Phase.CANCELLED:
-        text = f"plan {plan.id} to {topic} {shards} was cancelled: {plan.why_cancelled}"
-        topic, summary = "cancelled", f"a plan for a shard {place} was cancelled"
-    else:
-        result = "into " + " and ".join(str(target.group) for target in plan.targets[:4])
-        if plan.kind is Kind.MOVE:
-            result = "to nodes " + ", ".join(map(str, plan.targets[0].replicas))
-        elif len(plan.targets) > 4:
-            result = f"into {len(plan.targets)} shards"
-        text = f"plan {plan.id} {_DONE[plan.kind]} {shards} {result}: {plan.reason}"
-        summary = f"a plan {_DONE[plan.kind]} shards {place}"
-    # The times are those of the placement leader, whose clock may be ahead.
-    began_ms, ended_ms = min(plan.created_ms or now_ms, now_ms), min(plan.ended_ms or now_ms, now_ms)
-    return Event(
-        time_ms=began_ms, last_ms=ended_ms, state=kinds.ENDED, kind=kinds.PLAN, topic=topic, severity=NOTICE,
-        text=text, namespace=plan.namespace,
-    ), summary  # fmt: skip

@@ -16,6 +16,7 @@ from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.protocol.arguments import checked_namespace
 from holdfast._shared.status.problems import Problem
 from holdfast.v1 import cluster_pb2 as pb
+from holdfast.v1.placement_pb2 import GetSuccessorsRequest
 
 from holdfast_node.access.permissions import Grants
 from holdfast_node.node.forwarder import Forwarder
@@ -30,7 +31,8 @@ from holdfast_node.status.answer import concerns
 from holdfast_node.status.events import samples
 from holdfast_node.status.events.event_list import EVENTS_MAX, FINDING, KINDS, ONGOING, Event
 from holdfast_node.status.events.event_store import EventStore
-from holdfast_node.status.events.merging import merged
+from holdfast_node.status.events.merging import merged, recency
+from holdfast_node.status.events.plan_events import plan_event
 from holdfast_node.status.gathering import ANSWER_S, why_silent
 
 LIMIT_DEFAULT: Final = 100
@@ -52,8 +54,14 @@ class EventsService:
     """Serves the cluster's event history and chart samples, combining the data of all nodes."""
 
     def __init__(
-        self, context: NodeContext, core: NodeCore, forwarder: Forwarder, event_store: EventStore
+        self,
+        context: NodeContext,
+        core: NodeCore,
+        forwarder: Forwarder,
+        event_store: EventStore,
+        get_successors: Handler,
     ) -> None:
+        self._get_successors = get_successors
         self._context, self._core, self._forwarder, self._event_store = context, core, forwarder, event_store
         self._shared: asyncio.Task[_Merged] | None = None
         self._turn, self._next_turn_at = asyncio.Lock(), 0.0
@@ -92,7 +100,10 @@ class EventsService:
             else set()
         )
         named = {address for address in addresses if is_named(request.host, address)}
-        for event in cluster_events.events:
+        events = cluster_events.events
+        if request.group:
+            events = await self._of_shard(events, request.group, call)
+        for event in events:
             last_ms = max(now_ms, event.time_ms) if event.state == ONGOING else event.last_ms
             if (
                 request.node not in (0, event.node)
@@ -112,6 +123,20 @@ class EventsService:
                 answer.events[-1].ClearField("seen_by")
                 answer.events[-1].ClearField("address")
         return answer
+
+    async def _of_shard(self, events: list[Event], group: int, call: Call) -> list[Event]:
+        """Returns the events about a shard and its successors, the latest first.
+
+        Those of its plans are built anew, because recorded ones lose their ids when they are coalesced.
+        """
+        successors = await self._get_successors(GetSuccessorsRequest(group=group), call)
+        groups = {group, *(shard.group for shard in successors.shards)}
+        targets = {target.group for plan in successors.plans for target in plan.targets}
+        groups |= targets & {source.group for plan in successors.plans for source in plan.sources}
+        now_ms = self._event_store.now_ms()
+        own = [event for event in events if event.group in groups]
+        own += [plan_event(plan, now_ms)[0] for plan in successors.plans]
+        return sorted(own, key=recency, reverse=True)
 
     def _own_events(self) -> pb.ListEventsResponse:
         own, now_ms = self._event_store.events, self._event_store.now_ms()

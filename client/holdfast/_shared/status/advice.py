@@ -168,8 +168,7 @@ _WARNINGS: Final = {
     "clock": "Repair the time synchronization of its machine.",
     "plan-overdue": "`holdfast plan list` shows what it waits for.",
     "drain-stuck": (
-        "Add a node or a host, or lower the `--replicas` of the namespace: see `holdfast plan explain`."
-        " `holdfast node uncordon {node}` ends the drain."
+        "`holdfast node show {node}` lists what holds it up. `holdfast node uncordon {node}` ends the drain."
     ),
     "shard-clock": (
         "Most clocks were set back, and a shard's time cannot follow them. New times in device documents are"

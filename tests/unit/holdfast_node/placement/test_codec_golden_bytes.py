@@ -97,6 +97,7 @@ COMMANDS = {
     "access": c.ChangeAccess(1, (("b", b"1"), ("a", b""))),
     "access, none": c.ChangeAccess(0, ()),
     "edit groups": c.EditGroups("n", GROUPS.rules),
+    "queue merge": c.QueueMerge(1, 2, "why", 3),
     "set groups": c.SetGroups("n", GROUPS, 1),
 }  # fmt: skip
 

@@ -122,17 +122,18 @@ def test_problems_of_a_namespace(settings, refused_by, kinds):
     assert [problem.kind for problem in problems] == kinds
 
 
-@pytest.mark.parametrize(
-    ("fourth", "is_stuck"),
-    [({}, False), ({"state": "STATE_DOWN"}, True), ({"memory_full": True}, True), ({"disk": "full"}, True)],
-)
-def test_a_drain_is_stuck_if_no_node_can_take_a_replica(fourth, is_stuck):
-    """Nodes 2 and 3 have one already."""
-    nodes = [pb.Node(id=node, state="STATE_UP", draining=node == 1) for node in NODES]
-    nodes.append(pb.Node(**{"id": 4, "state": "STATE_UP", **fourth}))
+def test_a_drain_is_stuck_if_the_planner_has_met_a_lasting_obstacle():
+    passing, lasting = pb.Obstacle(text="a copy"), pb.Obstacle(text="a cordon", is_lasting=True)
+    nodes = [
+        pb.Node(id=1, draining=True, obstacles=[lasting, passing]),
+        pb.Node(id=2, draining=True, obstacles=[passing]),
+        pb.Node(id=3, obstacles=[lasting]),
+    ]
     found = checks.drain_problems(Overview("test", 1, [SHARD], nodes, [], None, {}))
 
-    assert [(each.kind, each.node) for each in found] == [("drain-stuck", 1)] * is_stuck
+    assert [(each.kind, each.text) for each in found] == [
+        ("drain-stuck", "the drain of node 1 is held up: a cordon")
+    ]
 
 
 def overview_on(hosts, holders, down=(), draining=()):
