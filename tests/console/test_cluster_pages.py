@@ -82,8 +82,14 @@ def test_a_namespace_under_load_shows_its_hot_key_and_slow_operations(page, clus
 
 
 def test_plans_are_shown_with_their_reasons(page, cluster):
-    """A split that has ended, and the state of each policy."""
-    cluster.run(f"shard split {cluster.run('shard list')[0]['group']} --at m")
+    """A split that has ended, and the state of each policy. The old id leads to its successors."""
+    split = cluster.run(f"shard split {cluster.run('shard list')[0]['group']} --at m")
+    old, halves = split["sources"][0]["shard"], [target["shard"] for target in split["targets"]]
+    page.goto(cluster.url(f"shards?id={old}"))
+    expect(page.get_by_role("main")).to_contain_text(f"is now shards {halves[0]}, {halves[1]}")
+    expect(cells(page, "Shards", "Shard")).to_have_text([re.compile(rf"\b{half}$") for half in halves])
+    page.goto(cluster.url("shards?id=999"))
+    expect(page.get_by_text("No such shard")).to_be_visible()
     page.goto(cluster.url("plans"))
     expect(cells(page, "Plans", "Change")).to_have_text([re.compile(r"Split shard \d+ into \d+ and \d+")])
     expect(cells(page, "Plans", "Reason")).to_have_text(["Requested by an administrator"])
@@ -245,6 +251,11 @@ def test_pages_explain_missing_permissions(page, rights_cluster):
     expect(cells(page, "Shards", "Namespace")).to_have_text(["shop"])
     expect(cells(page, "Shards", "Keys")).to_have_text([UNKNOWN])
     expect(cells(page, "Shards", "Lag")).to_have_text([UNKNOWN])
+    shards = {shard["namespace"]: shard["group"] for shard in rights_cluster.run("shard list")}
+    for name, text in (("shop", "is now shards"), ("default", "No such shard")):
+        rights_cluster.run(f"shard split {shards[name]} --at m")
+        page.goto(rights_cluster.url(f"shards?id={shards[name]}"))
+        expect(page.get_by_role("main")).to_contain_text(text)
     refused = []
     page.on("response", lambda response: response.status == 403 and refused.append(response.url))
     for view, what in (

@@ -446,6 +446,7 @@ FOR_ALL = {
     "WhoAmI",
     "GetMap",
     "WatchMap",
+    "GetSuccessors",
     "ListNamespaces",
     "GetStatus",
     "ListJobs",

@@ -32,18 +32,22 @@ def merge_command(
     second = current_id(state, other, "other", follows_merges=True)
     if isinstance(second, Refusal):
         return second
-    if plan := _merged_by(state, group, other) if first == second else _merging(state, first, second):
-        return plan
+    existing = _merged_by(state, group, other) if first == second else _merging(state, first, second)
+    if existing is not None:
+        return existing
     shape = AdminPlanner(state, loads, now_ms).merge(first, second)
     if isinstance(shape, Shape):
         return StartPlan(shape, BY_ADMIN, now_ms, by_hand=True)
     is_final = first == second or shape.reason is Reason.NO_QUORUM or state.merge_of((first, second))
     if is_final or state.level < SAFE_DEFAULTS_LEVEL:
         return shape
-    command = QueueMerge(first, second, BY_ADMIN, now_ms)
+    return _checked(state, loads, QueueMerge(first, second, BY_ADMIN, now_ms))
+
+
+def _checked(state: PlacementState, loads: Loads, command: QueueMerge) -> QueueMerge | Refusal:
     if isinstance(refusal := state.preview(command), Refusal):
         return refusal
-    obstacle = propose(state.after(command), loads, now_ms).merge_obstacles.get(state.next_plan)
+    obstacle = propose(state.after(command), loads, command.when_ms).merge_obstacles.get(state.next_plan)
     if obstacle is not None and obstacle.is_lasting:
         return Refusal(Reason.CONDITION_FAILED, obstacle.text, "group")
     return command
@@ -77,7 +81,8 @@ def split_warnings(content: Content, loads: Loads, now_ms: int, merge: Plan) -> 
     limit_bytes = min(size_limit(cluster, shard) for shard in shards)
     if size_bytes <= limit_bytes:
         return []
-    return [
+    warning = (
         f"the planner will split the new shard again, because it has {size_text(size_bytes)}, more than"
         f" {size_text(limit_bytes)}: see `holdfast plan limits`, or run `holdfast plan pause split-by-size`"
-    ]
+    )
+    return [warning]

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from holdfast._shared.hosts import HOSTS_MIN
 from holdfast._shared.status.overview import PLANS_MAX, is_placed, scheduling_state
+from holdfast.errors import HoldfastError
 
 from holdfast_cli.admin import hosts
 from holdfast_cli.admin.node_cordon import CORDON_MS
@@ -17,7 +18,7 @@ from holdfast_cli.admin.waiting import Step, wait_option, wait_until_done
 from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, cluster_options, dry_run_option
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.lazy import polling, survey
+from holdfast_cli.lazy import survey
 from holdfast_cli.output import count_text, print_change, print_notes, warn
 
 if TYPE_CHECKING:
@@ -128,8 +129,8 @@ def drain(options: Options, node: int | str, wait: bool, dry_run: bool) -> None:
     A draining node gets no new replicas. `holdfast node uncordon` cancels the drain.
 
     With --wait, the command returns when the node can be removed: it has no replicas, and no plan uses it any
-    more. The progress also counts its replica of the placement group, if it has one. It shows what the planner
-    waits for, and what you can do about it.
+    more. The progress also counts its replica of the placement group, if it has one. It shows what the
+    planner waits for, and what you can do about it.
     """
     if isinstance(node, str):
         _drain_host(options, node, wait=wait, dry_run=dry_run)
@@ -185,12 +186,19 @@ async def _start_draining(admin: Connection, name: str, *, dry_run: bool) -> tup
 
     cordoned = await hosts.change_each(serving, cordon, "cordoned", dry_run=dry_run)
     changed = await hosts.change_each(own, start, "draining", dry_run=dry_run, has_begun=bool(cordoned))
-    warnings = _host_warnings(nodes, own)
-    for node in own:  # only now, or the planner would name the cordons above as obstacles
-        request = pb.SetNodeRequest(node=node.id, draining=True, dry_run=True)
-        answer = await polling.until_answered(partial(admin.set_node, request))
-        warnings.extend(f"node {node.id}: {each}" for each in answer.explanation.split(". Warning: ")[1:])
-    return changed, warnings
+    return changed, _host_warnings(nodes, own) + await _planner_warnings(admin, own)
+
+
+async def _planner_warnings(admin: Connection, own: list[Node]) -> list[str]:
+    """Asks what holds up the drain of each node. Before all drain, the answer would name their cordons."""
+    warnings: list[str] = []
+    for node in own:
+        try:
+            answer = await admin.set_node(pb.SetNodeRequest(node=node.id, draining=True, dry_run=True))
+        except HoldfastError as error:
+            return [*warnings, f"it is not known whether anything holds up the drain: {error.message}"]
+        warnings += [f"node {node.id}: {each}" for each in answer.explanation.split(". Warning: ")[1:]]
+    return warnings
 
 
 def _host_warnings(nodes: list[Node], own: list[Node]) -> list[str]:

@@ -114,8 +114,8 @@ def list_shards(options: Options, namespace: str | None) -> None:
 def show(options: Options, shard: int) -> None:
     """Shows a shard and its replicas.
 
-    SHARD may also be the id of the placement group, or an earlier id. A shard that was moved is shown under its
-    new id. For one that was split or merged, the command fails and names the successors.
+    SHARD may also be the id of the placement group, or an earlier id. A shard that was moved is shown under
+    its new id. For one that was split or merged, the command fails and names the successors.
     """
     overview = read_overview(options)
     group = find_group(options, overview, shard)

@@ -80,15 +80,13 @@ def _start(
 ) -> None:  # fmt: skip
     """Starts a plan and prints it, first waiting for it to end if `wait` is set.
 
-    `shards` has the ids that the user gave, and `next_step` is the advice to print if the cluster refuses the plan.
+    `shards` has the ids that the user gave. `next_step` is the advice to print after a refusal.
     """
     if_unknown = "`holdfast plan list` and `holdfast plan history` show whether it has started"
     started = call_admin(options, start, writes=not dry_run, next_step=next_step, if_unknown=if_unknown)
-    if earlier := set(shards) - {source.group for source in started.plan.sources}:
-        sources = " and ".join(str(source.group) for source in started.plan.sources)
-        note(
-            f"the id of shard {' and '.join(map(str, sorted(earlier)))} has changed: the plan is for {sources}"
-        )
+    sources = [source.group for source in started.plan.sources]
+    if not set(shards) <= set(sources):
+        note(f"ids have changed: the plan is for shard {' and '.join(map(str, sources))}")
     for warning in getattr(started, "warnings", ()):
         note(f"warning: {warning}")
     if dry_run:

@@ -110,12 +110,8 @@ def _relieve(cluster: ProjectedCluster, node: int) -> None:
 
 def _obstacle(cluster: ProjectedCluster, shard: ProjectedShard) -> str:
     """Returns why the shard cannot be split now regardless of the new leader, or '' if it can."""
-    if undone := _undone_lately(cluster, shard.stored):
-        return undone
-    if _was_merged_by_admin(cluster, shard.stored):
-        return f"an operator merged it less than {MERGED_REST_MS // 60_000} minutes ago"
-    if cluster.now_ms - shard.stored.split_ms < SPLIT_REST_MS:
-        return "it was split less than a minute ago"
+    if resting := _why_resting(cluster, shard.stored):
+        return resting
     if _is_in_trial(cluster, shard.leader):
         return f"another split on the host of node {shard.leader} must show its effect first"
     if not shard.may_be_planned:
@@ -155,6 +151,17 @@ def _is_in_trial(cluster: ProjectedCluster, node: int) -> bool:
     nodes = cluster.content.nodes
     leaders = (n for trial in cluster.trials for n in (trial.leader, trial.new_leader) if n in nodes)
     return any(cluster.topology.machine(n) == cluster.topology.machine(node) for n in leaders)
+
+
+def _why_resting(cluster: ProjectedCluster, shard: StoredShard) -> str:
+    """Returns why the shard must wait after a recent split or merge, or '' if it need not."""
+    if undone := _undone_lately(cluster, shard):
+        return undone
+    if _was_merged_by_admin(cluster, shard):
+        return f"an operator merged it less than {MERGED_REST_MS // 60_000} minutes ago"
+    if cluster.now_ms - shard.split_ms < SPLIT_REST_MS:
+        return "it was split less than a minute ago"
+    return ""
 
 
 def _was_merged_by_admin(cluster: ProjectedCluster, shard: StoredShard) -> bool:

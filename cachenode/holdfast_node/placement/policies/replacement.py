@@ -163,14 +163,19 @@ def _why_no_successors(
         more = [nodes[number]._replace(weight=WEIGHT_DEFAULT) for number in numbers]
         return _successors(cluster, shard, leaving, takers + more, held) is not None
 
+    needed = sum(node in leaving for node in present)
+    by_hosts = f"one host would get the majority. {HOST_ADVICE}"
     passing = [number for number, why in refused.items() if not why.is_lasting]
     for candidates in (passing, list(refused)):
         if candidates and would_do(candidates):
             # Only if no single node is enough, all of them are named.
             helpful = [number for number in candidates if would_do([number])] or candidates
-            return joined_obstacles("no node can take a replica", [refused[number] for number in helpful])
-    if len(outside) >= sum(node in leaving for node in present):
-        return Obstacle(f"one host would get the majority. {HOST_ADVICE}")
+            obstacle = joined_obstacles("no node can take a replica", [refused[number] for number in helpful])
+            if obstacle.is_lasting and len(outside) - len(refused) >= needed:
+                return Obstacle(f"{obstacle.text}. With the other nodes, {by_hosts}")
+            return obstacle
+    if len(outside) >= needed:
+        return Obstacle(by_hosts)
     advice = "add a node"
     if not shard.stored.is_placement and len(present) > 1:
         advice += f", or lower the `--replicas` of namespace {shard.stored.namespace}"

@@ -1,4 +1,4 @@
-"""The methods of holdfast.v1.Placement that start, list and cancel plans. They run on the placement leader."""
+"""The methods of holdfast.v1.Placement that start, list and cancel plans, on the placement leader."""
 
 from __future__ import annotations
 

@@ -96,7 +96,8 @@ def test_a_failure_halfway_is_not_reported_as_a_refusal(verb, successes):
 def test_no_node_of_a_host_takes_replicas_once_the_first_one_drains():
     run(service := cluster(), "node drain cache-3")
 
-    sent = [(each.node, each.draining, each.cordon_ms > 0) for each in service.requests("SetNode")]
+    changes = [each for each in service.requests("SetNode") if not each.dry_run]
+    sent = [(each.node, each.draining, each.cordon_ms > 0) for each in changes]
     assert sent == [(3, False, True), (4, False, True), (3, True, False), (4, True, False)]
     assert all(each.force for each in service.requests("SetNode") if each.cordon_ms)
 
@@ -106,7 +107,7 @@ def test_a_drain_keeps_the_operators_cordon_and_warns_of_two_hosts():
 
     result = run(service, "node drain cache-3")
 
-    assert [each.HasField("cordon_ms") for each in service.requests("SetNode") if each.node == 3] == [False]
+    assert {each.HasField("cordon_ms") for each in service.requests("SetNode") if each.node == 3} == {False}
     assert "warning: only a and b will remain" in result.stderr
 
 

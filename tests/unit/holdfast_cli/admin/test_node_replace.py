@@ -69,3 +69,10 @@ def test_it_says_how_to_remove_a_host_that_has_no_successor(monkeypatch):
     result = replace(service, monkeypatch)
 
     assert (result.exit_code, result.stderr.count("`holdfast node remove c`")) == (0, 1)
+
+
+def test_it_prints_once_what_holds_up_the_planner(monkeypatch):
+    service = Replacing((CROWDED, SPREAD), (CROWDED, SPREAD), (SPREAD, SPREAD))
+    service._nodes[0].obstacles.add(text="node 5 is cordoned", is_lasting=True)
+
+    assert replace(service, monkeypatch).stderr.count("node 5 is cordoned") == 1

@@ -90,3 +90,15 @@ def test_an_endpoint_that_does_not_answer_is_skipped(endpoint):
         pass
 
     assert Console().run("shard", "list", "--endpoints", f"{dead},{endpoint}").exit_code == 0
+
+
+@pytest.mark.parametrize(("kind", "exit_code"), [("KIND_MOVE", 0), ("KIND_MERGE", 1)])
+def test_show_follows_a_move_and_names_other_successors(kind, exit_code):
+    answer = pb.GetSuccessorsResponse(
+        shards=[shard(5)], explanation="what became of 2", plans=[{"kind": kind}]
+    )
+    with serving(ScriptedAdmin([shard(5)], GetSuccessors=answer)) as address:
+        result = Console().run("shard", "show", "2", "--endpoints", address)
+
+    assert (result.exit_code, "what became of 2" in result.stderr) == (exit_code, True)
+    assert ("shard 5, namespace" in result.stderr) == (not exit_code)

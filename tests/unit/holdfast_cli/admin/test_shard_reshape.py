@@ -13,7 +13,7 @@ FIELDS = {
 }  # fmt: skip
 SPLIT, MERGE, MOVE = (
     pb.SplitShardResponse(plan=plan()),
-    pb.MergeShardsResponse(plan=plan()),
+    pb.MergeShardsResponse(plan=plan(sources=[{"group": 2}, {"group": 3}])),
     pb.MoveShardResponse(plan=plan()),
 )
 

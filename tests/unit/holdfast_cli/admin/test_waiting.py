@@ -10,7 +10,6 @@ import pytest
 from holdfast._admin import polling
 from holdfast.errors import Reason
 from holdfast.v1 import placement_pb2 as pb
-from holdfast_cli.admin import waiting
 from holdfast_cli.progress_display import ProgressDisplay
 
 from tests.unit.holdfast_cli.console import Console, serving
@@ -56,14 +55,6 @@ def test_a_wait_ends_when_no_node_answers_for_long(monkeypatch):
     result = follow(grpc.StatusCode.UNAVAILABLE)
 
     assert (result.exit_code, "holdfast plan show 7 --wait" in result.stderr) == (4, True)
-
-
-def test_the_hint_for_a_stuck_plan_is_printed_once(monkeypatch):
-    monkeypatch.setattr(waiting, "STUCK_S", 0.0)
-
-    result = follow(*[UNDER_WAY] * 5, DONE)
-
-    assert (result.exit_code, result.stderr.count("holdfast plan explain")) == (0, 1)
 
 
 def test_ctrl_c_only_ends_the_wait():

@@ -49,7 +49,7 @@ OF_LATER_LEVELS = {
     c.ChangeAccess(3, (("a", b"b"),)): "1001080312060a0161120162",
     c.Bootstrap((), (), (), (), level=2, incarnation=5, awaits_restore=True): "0103280230053801",
     c.EditGroups("n", (GroupRule("g"),)): "110a0a016e120b0a01671a027b7d2a027b7d",
-    c.QueueMerge(2, 3, "why", 4),
+    c.QueueMerge(2, 3, "why", 4): "130a080210031a037768792004",
     c.SetGroups(
         "n", Groups((GroupRule("g"),), 0, True), 0
     ): "120a0a016e120f0a0b0a01671a027b7d2a027b7d18011800",

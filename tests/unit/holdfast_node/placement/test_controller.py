@@ -379,12 +379,15 @@ def test_the_planner_remembers_reported_loads_while_it_leads() -> None:
     world = World()
     world.controller.receive_report(1, Report(101, 1 << 30, (), spare_cpu_percent=120))
     world.wait(1.5)
-    assert [loads.node(1).spare_cpu_percent for loads in world.controller.memory.recent] == [120, 120]
+    assert [loads.node(1).spare_cpu_percent for loads in world.controller.last_round.memory.recent] == [
+        120,
+        120,
+    ]
 
     world.group.depose(2)
     world.wait(0.5)
 
-    assert world.controller.memory.recent == ()
+    assert world.controller.last_round.memory.recent == ()
 
 
 @pytest.mark.parametrize(("ops_per_s", "keys", "rounds"), [(0, 0, 1), (0, 1, 2), (7, 0, 2)])
@@ -474,7 +477,7 @@ def test_a_round_of_the_planner_ends_with_the_leadership(monkeypatch: pytest.Mon
     world.group.depose(2)
     world.wait(0.5)
 
-    assert world.controller.memory.recent == ()
+    assert world.controller.last_round.memory.recent == ()
 
 
 def test_the_load_of_a_node_includes_all_its_replicas() -> None:

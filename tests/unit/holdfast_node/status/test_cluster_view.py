@@ -186,13 +186,6 @@ def test_health_names_the_hosts_whose_loss_would_stop_a_shard(overview, texts):
     assert [problem.text for problem in checks.host_problems(overview)] == texts
 
 
-def test_a_drain_is_stuck_if_it_would_give_a_host_the_majority():
-    (problem,) = checks.drain_problems(overview_on("abcac", (1, 2, 3), down=[5], draining=[3]))
-
-    assert problem.text.endswith("its replica of shard 2 without giving one host the majority")
-    assert not list(checks.drain_problems(overview_on("abcac", (1, 2, 3), draining=[3, 5])))
-
-
 @pytest.mark.parametrize(
     ("third", "due"),
     [

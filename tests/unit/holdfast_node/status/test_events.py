@@ -412,7 +412,7 @@ def service_of(homes, ask=None):
     core = Mock(namespaces={name: Namespace(name, home=home) for name, home in homes.items()})
     core.addresses.nodes.return_value = []
     core.addresses.peers_of.return_value = [2] if ask else []
-    return service.EventsService(context, core, Mock(ask=ask), diary).handlers(), diary
+    return service.EventsService(context, core, Mock(ask=ask), diary, Mock()).handlers(), diary
 
 
 def call_of(*, may_monitor):

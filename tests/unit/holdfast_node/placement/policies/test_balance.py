@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from itertools import product
 
@@ -12,7 +13,7 @@ from holdfast_node.placement.policies.balance import byte_shares, shares
 from holdfast_node.placement.policies.projection import ProjectedCluster
 from holdfast_node.placement.policies.reported_loads import NodeLoad, ShardLoad
 
-from tests.placement_world import cluster
+from tests.placement_world import cluster, on_hosts
 
 MIB = 1 << 20
 
@@ -228,3 +229,19 @@ def test_a_hot_shard_is_not_transferred_to_a_node_that_it_would_overload(other_p
     world.shards = {2: ShardLoad(leader=1, ops_per_s=5000), 3: ShardLoad(leader=1)}
 
     assert [proposal.transfer_group for proposal in world.propose().proposals] == [transferred]
+
+
+def test_the_reason_of_a_move_names_only_nodes_that_it_touches():
+    """Node 1 is furthest from its share, but its only shard is too large to move."""
+    world = on_hosts("abcd", (1,), (2,), (2,), (2,), (2,), (3,), (3,), replicas=1)
+    sizes_mib = {2: 220, 3: 30, 4: 30, 5: 30, 6: 30, 7: 30, 8: 30}
+    world.shards = {
+        group: load._replace(bytes=sizes_mib[group] << 20) for group, load in world.shards.items()
+    }
+    moves = [each for each in world.propose().proposals if "share of bytes" in each.why]
+
+    assert moves
+    for proposal in moves:
+        before = world.state.shards[proposal.shape.sources[0]].replicas
+        touched = set(before) ^ set(proposal.shape.targets[0].replicas)
+        assert set(map(int, re.findall(r"node (\d+)", proposal.why))) == touched

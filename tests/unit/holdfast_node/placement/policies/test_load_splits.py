@@ -4,9 +4,15 @@ from __future__ import annotations
 
 import pytest
 from holdfast_node.placement import commands as c
+from holdfast_node.placement.admin_plans import AdminPlanner
 from holdfast_node.placement.cluster import PlannerRule
-from holdfast_node.placement.plan import Kind, Phase
-from holdfast_node.placement.policies.load_splits import TRIAL_MS, TRIAL_MS_MAX, UNDONE_REST_MS
+from holdfast_node.placement.plan import BY_ADMIN, Kind, Phase
+from holdfast_node.placement.policies.load_splits import (
+    MERGED_REST_MS,
+    TRIAL_MS,
+    TRIAL_MS_MAX,
+    UNDONE_REST_MS,
+)
 from holdfast_node.placement.policies.reported_loads import NO_MEMORY, ROUNDS, NodeLoad
 
 from tests.placement_world import cluster, move
@@ -313,3 +319,15 @@ def test_the_split_of_an_operator_is_not_on_trial():
     world.finish(world.state.apply(c.StartPlan(proposal.shape, "asked", world.now_ms, by_hand=True)).plan)
 
     refused(world, 2 * TRIAL_MS // 1000)
+
+
+def test_the_merge_of_an_operator_is_not_undone_at_once():
+    world = busy(shards=2)
+    shape = AdminPlanner(world.state, world.loads, world.now_ms).merge(2, 3)
+    world.finish(world.state.apply(c.StartPlan(shape, BY_ADMIN, world.now_ms, by_hand=True)).plan)
+    world.shards[4] = world.shards[4]._replace(**HOT)
+    assert "an operator merged it" in refused(world)
+
+    world.now_ms += MERGED_REST_MS
+
+    assert watch(world)[0]

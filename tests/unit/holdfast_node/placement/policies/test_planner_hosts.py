@@ -8,9 +8,9 @@ from holdfast_node.placement import commands as c
 from holdfast_node.placement.admin_plans import AdminPlanner
 from holdfast_node.placement.cluster import Namespace, PlannerRule
 from holdfast_node.placement.node_messages import MemoryReport
+from holdfast_node.placement.obstacles import drain_warnings
 from holdfast_node.placement.plan import Phase, Shape
 from holdfast_node.placement.policies.node_choice import new_namespace, shortage_warnings
-from holdfast_node.placement.policies.replacement import drain_warnings
 from holdfast_node.placement.policies.reported_loads import NodeLoad
 
 from tests.placement_world import move, on_hosts, refusal
@@ -48,7 +48,7 @@ def join(world, address):
 def test_a_replica_waits_for_its_host_or_for_a_fourth():
     world = without_host_c()
     assert layout(world) == ["abc"]
-    assert "the placement group, shard 2 now: one host would get the majority" in idle(world, "replace")
+    assert "node 6 is down: start it. With the other nodes, one host would get" in idle(world, "replace")
 
     join(world, "d:7400")
     assert layout(world) == ["abd"]
@@ -58,7 +58,8 @@ def test_a_host_counts_until_all_its_nodes_are_drained():
     """The operator is told both times."""
     world = without_host_c()
     (note,) = drain_warnings(world.state, world.loads, world.now_ms, 3)
-    assert "shard 2 must wait, because one host would get the majority" in note
+    assert "shard 2: no node can take a replica" in note
+    assert "one host would get the majority" in note
     world.state.apply(c.SetNode(3, draining=True))
     assert layout(world) == ["abc"]
 
@@ -83,7 +84,7 @@ def test_a_replica_waits_for_a_node_that_is_busy_with_copies():
     world.shards = {group: load._replace(bytes=100 * MIB) for group, load in world.shards.items()}
     world.nodes[3] = LOST
 
-    assert "shard 3 now: the nodes that would give no host the majority are full" in idle(world, "replace")
+    assert "shard 3: no node can take a replica, because node 6 is busy" in idle(world, "replace")
     assert layout(world) == ["abc", "abc"]
 
 
@@ -158,7 +159,7 @@ def test_five_replicas_become_three_only_if_the_other_hosts_lack_nodes():
     world = on_hosts("abcaab", (1, 2, 3, 4, 5), replicas=5)
     world.nodes[6] = LOST
     assert layout(world) == ["aaabc"]
-    assert "shard 2: 3 of 5 replicas on host a, and no other host can take one" in idle(world, "balance")
+    assert "shard 2: no node can spread the replicas better, because node 6 is down" in idle(world, "balance")
 
 
 def test_the_placement_group_does_not_shrink_onto_two_hosts():

@@ -94,8 +94,8 @@ def test_a_shard_without_a_majority_cannot_be_moved():
     world.shards[2] = world.shards[2]._replace(has_quorum=False)
 
     assert shard_proposals(world, PlannerRule.REPLACE) == []
-    why = f"replace: shard 2 cannot move without a majority of its replicas. {START_OR_RECOVER}"
-    assert why in idle(world, PlannerRule.REPLACE)
+    why = f"shard 2: a move needs a majority, and nodes 2, 3 are down. {START_OR_RECOVER}"
+    assert why in idle(world, PlannerRule.REPLACE)[0]
 
 
 def test_the_last_report_of_a_dead_leader_starts_no_move():
@@ -113,7 +113,7 @@ def test_nothing_is_replaced_without_another_node():
     world.nodes[3] = DOWN
 
     assert shard_proposals(world, PlannerRule.REPLACE) == []
-    assert "no node can take the replicas of" in idle(world, PlannerRule.REPLACE)[0]
+    assert "too few nodes are left for 3 replicas" in idle(world, PlannerRule.REPLACE)[0]
 
 
 def test_a_target_in_retire_is_moved_away_from_a_lost_node():
