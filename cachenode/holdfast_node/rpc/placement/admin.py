@@ -25,6 +25,7 @@ from holdfast_node.node.joining import UNCONFIRMED
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import commands
 from holdfast_node.placement.cluster import Node, Refusal, labels_of
+from holdfast_node.placement.codec import write
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.nodes import address_taken, removal_refusal, too_old
 from holdfast_node.placement.obstacles import drain_warnings
@@ -520,7 +521,7 @@ def node_message(leading: Leading, number: int) -> pb.Node:
         bytes=sum(loads[group].bytes for group in held if group in loads),
         heard_ms_ago=max(load.heard_ms_ago, 1) if number in leading.controller.last_reports else 0,
         uncounted_shards=sum(group not in loads for group in held),
-        obstacles=[obstacle._asdict() for obstacle in leading.obstacles().of_node(number)],
+        obstacles=[write(pb.Obstacle, each) for each in leading.obstacles().of_node(number)],
     )
     if not load.is_outdated:
         node.busy_percent, node.memory_full = load.busy_percent, load.memory.is_full
