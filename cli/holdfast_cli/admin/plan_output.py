@@ -99,9 +99,9 @@ def require_phase(plan: Plan, wanted: str) -> None:
         return
     if phase == "cancelled":
         reason = plan.progress or "no reason given"
-        text = (
-            f"plan {plan.id} was cancelled: {reason}; the shards are unchanged. Fix the cause and try again"
-        )
+        # A move may have prepared a merge.
+        outcome = "were not merged" if plan.kind == plan.KIND_MERGE else "are unchanged"
+        text = f"plan {plan.id} was cancelled: {reason}; the shards {outcome}. Fix the cause and try again"
     else:
         text = f"plan {plan.id} is {phase}: it was too late to cancel it"
     raise CommandError(text, EXIT_REFUSED)

@@ -86,7 +86,7 @@ def _start(
     started = call_admin(options, start, writes=not dry_run, next_step=next_step, if_unknown=if_unknown)
     sources = [source.group for source in started.plan.sources]
     if not set(shards) <= set(sources):
-        note(f"ids have changed: the plan is for shard {' and '.join(map(str, sources))}")
+        note(f"ids have changed: the plan is for {' and '.join(f'shard {each}' for each in sources)}")
     for warning in getattr(started, "warnings", ()):
         note(f"warning: {warning}")
     if dry_run:

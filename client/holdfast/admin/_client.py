@@ -325,9 +325,8 @@ class AdminClient:
         ended = await self._wait_until_ended(self._connection, plan, seconds(timeout_s, "timeout_s"))
         if ended.phase != "done":
             why = ended.progress or "no reason given"
-            raise error(
-                Reason.CONDITION_FAILED, f"plan {plan} was cancelled: {why}; the shards are unchanged"
-            )
+            outcome = "were not merged" if ended.kind == "merge" else "are unchanged"
+            raise error(Reason.CONDITION_FAILED, f"plan {plan} was cancelled: {why}; the shards {outcome}")
         return ended
 
     async def cancel_plan(self, plan: int, *, timeout_s: float | None = None) -> Plan:
