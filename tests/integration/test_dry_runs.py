@@ -202,4 +202,4 @@ def test_taking_a_job_apart_by_hand_warns(cluster):
 
 def test_a_drain_warns_by_id_as_by_host(cluster):
     for name in (1, cluster.nodes[1].address):
-        assert "no other node" in run(cluster, f"node drain {name} --dry-run").stderr
+        assert "too few nodes are left" in run(cluster, f"node drain {name} --dry-run").stderr
