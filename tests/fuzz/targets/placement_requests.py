@@ -19,10 +19,11 @@ from holdfast_node.placement import commands
 from holdfast_node.placement.cluster import Namespace, Refusal
 from holdfast_node.placement.node_messages import ClusterMetadata
 from holdfast_node.placement.plan import Part
-from holdfast_node.placement.policies.reported_loads import NO_MEMORY
+from holdfast_node.placement.policies.planner import NO_ROUND
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.rpc.placement.admin import PlacementAdmin
 from holdfast_node.rpc.placement.convert import convert_text, refusal
+from holdfast_node.rpc.placement.leader import Leading
 
 from tests.fuzz.protobufs import pack, unpack
 from tests.fuzz.samples import MAP
@@ -82,7 +83,7 @@ _HANDLERS = PlacementAdmin(
 ).handlers()
 _CONTROLLER = SimpleNamespace(
     progress={},
-    memory=NO_MEMORY,
+    last_round=NO_ROUND,
     last_reports={},
     ask_for_policy=lambda *_: [],
     loads=lambda: SimpleNamespace(shards={}),
@@ -104,8 +105,8 @@ async def check(world: World, data: bytes) -> bool:
     parts, state = unpack(data), PlacementState()
     kind = _KINDS[sum(parts[0]) % len(_KINDS)]
     world.state.copy_into(state)
-    leading = SimpleNamespace(state=state, loads=world.loads, now_ms=world.now_ms, controller=_CONTROLLER)
-    leading.call = SimpleNamespace(began=0, deadline=0, leading=leading)
+    call = SimpleNamespace(began=0, deadline=0)
+    call.leading = leading = Leading(_CONTROLLER, state, world.loads, world.now_ms, call)
     try:
         request = kind.FromString(parts[-1])
         convert_text(request)
