@@ -82,9 +82,9 @@ type PlacementClient interface {
 	WatchMap(ctx context.Context, in *WatchMapRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchMapResponse], error)
 	// Splits a shard in two, on the same nodes.
 	SplitShard(ctx context.Context, in *SplitShardRequest, opts ...grpc.CallOption) (*SplitShardResponse, error)
-	// Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE, for
-	// at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is safe to
-	// retry: if the shards are merged or being merged, the call returns that plan.
+	// Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE,
+	// for at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is
+	// safe to retry: if the shards are merged or being merged, the call returns that plan.
 	MergeShards(ctx context.Context, in *MergeShardsRequest, opts ...grpc.CallOption) (*MergeShardsResponse, error)
 	// Moves a shard, or the placement group, to another set of nodes. It is refused if one lacks the memory.
 	MoveShard(ctx context.Context, in *MoveShardRequest, opts ...grpc.CallOption) (*MoveShardResponse, error)
@@ -509,9 +509,9 @@ type PlacementServer interface {
 	WatchMap(*WatchMapRequest, grpc.ServerStreamingServer[WatchMapResponse]) error
 	// Splits a shard in two, on the same nodes.
 	SplitShard(context.Context, *SplitShardRequest) (*SplitShardResponse, error)
-	// Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE, for
-	// at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is safe to
-	// retry: if the shards are merged or being merged, the call returns that plan.
+	// Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE,
+	// for at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is
+	// safe to retry: if the shards are merged or being merged, the call returns that plan.
 	MergeShards(context.Context, *MergeShardsRequest) (*MergeShardsResponse, error)
 	// Moves a shard, or the placement group, to another set of nodes. It is refused if one lacks the memory.
 	MoveShard(context.Context, *MoveShardRequest) (*MoveShardResponse, error)

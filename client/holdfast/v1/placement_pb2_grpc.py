@@ -265,9 +265,9 @@ class PlacementServicer:
         raise NotImplementedError('Method not implemented!')
 
     def MergeShards(self, request, context):
-        """Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE, for
-        at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is safe to
-        retry: if the shards are merged or being merged, the call returns that plan.
+        """Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE,
+        for at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is
+        safe to retry: if the shards are merged or being merged, the call returns that plan.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -67,9 +67,9 @@ class PlacementStub:
     Splits a shard in two, on the same nodes.
     """
     MergeShards: _grpc.UnaryUnaryMultiCallable[_placement_pb2.MergeShardsRequest, _placement_pb2.MergeShardsResponse]
-    """Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE, for
-    at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is safe to
-    retry: if the shards are merged or being merged, the call returns that plan.
+    """Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE,
+    for at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is
+    safe to retry: if the shards are merged or being merged, the call returns that plan.
     """
     MoveShard: _grpc.UnaryUnaryMultiCallable[_placement_pb2.MoveShardRequest, _placement_pb2.MoveShardResponse]
     """Moves a shard, or the placement group, to another set of nodes. It is refused if one lacks the memory."""
@@ -197,9 +197,9 @@ class PlacementAsyncStub(PlacementStub):
     Splits a shard in two, on the same nodes.
     """
     MergeShards: _aio.UnaryUnaryMultiCallable[_placement_pb2.MergeShardsRequest, _placement_pb2.MergeShardsResponse]  # type: ignore[assignment]
-    """Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE, for
-    at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is safe to
-    retry: if the shards are merged or being merged, the call returns that plan.
+    """Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE,
+    for at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is
+    safe to retry: if the shards are merged or being merged, the call returns that plan.
     """
     MoveShard: _aio.UnaryUnaryMultiCallable[_placement_pb2.MoveShardRequest, _placement_pb2.MoveShardResponse]  # type: ignore[assignment]
     """Moves a shard, or the placement group, to another set of nodes. It is refused if one lacks the memory."""
@@ -384,9 +384,9 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         request: _placement_pb2.MergeShardsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.MergeShardsResponse, _abc.Awaitable[_placement_pb2.MergeShardsResponse]]:
-        """Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE, for
-        at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is safe to
-        retry: if the shards are merged or being merged, the call returns that plan.
+        """Merges two adjacent shards. If they are on different nodes or in another plan, the merge stays in PHASE_PREPARE,
+        for at most an hour, while further plans bring them together and merge them. That needs feature level 9. It is
+        safe to retry: if the shards are merged or being merged, the call returns that plan.
         """
 
     @_abc_1.abstractmethod
