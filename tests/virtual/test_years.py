@@ -13,7 +13,7 @@ from itertools import pairwise
 
 import pytest
 from holdfast_node.access import changes
-from holdfast_node.placement import plans
+from holdfast_node.placement import content
 from holdfast_node.status.events import event_list
 
 from tests.virtual import world as virtual
@@ -74,7 +74,7 @@ def files_of(cluster: ScenarioCluster) -> Counter[str]:
 def test_after_five_years_the_data_is_right_and_nothing_has_piled_up(monkeypatch, contexts):
     """Three limits are lowered, so that the run reaches them."""
     monkeypatch.setattr(changes, "ROWS_MAX", ACCESS_ROWS_MAX)
-    monkeypatch.setattr(plans, "ENDED_MAX", 4)
+    monkeypatch.setattr(content, "ENDED_MAX", 4)
     monkeypatch.setattr(event_list, "EVENTS_MAX", 20)
     monkeypatch.setattr(virtual, "LIMIT_S", 60.0 * STEPS)
     sizes: list[Counter[str]] = []
