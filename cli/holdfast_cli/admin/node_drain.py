@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from holdfast._shared.hosts import HOSTS_MIN
 from holdfast._shared.status.overview import PLANS_MAX, is_placed, scheduling_state
+from holdfast.errors import HoldfastError
 
 from holdfast_cli.admin import hosts
 from holdfast_cli.admin.node_cordon import CORDON_MS
@@ -96,10 +97,11 @@ def wait_until_drained(options: Options, node: int | str, draining: Collection[N
         nonlocal most
         most = max(most, state.replicas)
         text = f"{state.replicas} of {most} replicas left" if most else "no replicas left"
-        if state.plans and not state.replicas:
+        if state.plans and not state.replicas and not any(each.obstacles for each in state.nodes):
             text = f"waiting for plan {state.plans[0]} to end"
         is_drained = not (state.replicas or state.plans)
-        return Step(most - state.replicas, most, text, is_drained or not state.is_draining)
+        step = Step(most - state.replicas, most, text, is_drained or not state.is_draining)
+        return step.with_obstacles(state.nodes)
 
     state = call_admin(
         options,
@@ -127,7 +129,8 @@ def drain(options: Options, node: int | str, wait: bool, dry_run: bool) -> None:
     A draining node gets no new replicas. `holdfast node uncordon` cancels the drain.
 
     With --wait, the command returns when the node can be removed: it has no replicas, and no plan uses it any
-    more. The progress also counts its replica of the placement group, if it has one.
+    more. The progress also counts its replica of the placement group, if it has one. It shows what the
+    planner waits for, and what you can do about it.
     """
     if isinstance(node, str):
         _drain_host(options, node, wait=wait, dry_run=dry_run)
@@ -176,18 +179,26 @@ async def _start_draining(admin: Connection, name: str, *, dry_run: bool) -> tup
         request = pb.SetNodeRequest(node=node.id, cordon_ms=CORDON_MS, force=True, dry_run=dry_run)
         return admin.set_node(request)
 
-    warnings = _host_warnings(nodes, own)
-
-    async def start(node: Node) -> Any:
+    def start(node: Node) -> Awaitable[Any]:
         cordon_ms = 0 if node in serving else None  # the operator's own cordon stays
         request = pb.SetNodeRequest(node=node.id, draining=True, cordon_ms=cordon_ms, dry_run=dry_run)
-        answer = await admin.set_node(request)
-        warnings.extend(f"node {node.id}: {each}" for each in answer.explanation.split(". Warning: ")[1:])
-        return answer
+        return admin.set_node(request)
 
     cordoned = await hosts.change_each(serving, cordon, "cordoned", dry_run=dry_run)
     changed = await hosts.change_each(own, start, "draining", dry_run=dry_run, has_begun=bool(cordoned))
-    return changed, warnings
+    return changed, _host_warnings(nodes, own) + await _planner_warnings(admin, own)
+
+
+async def _planner_warnings(admin: Connection, own: list[Node]) -> list[str]:
+    """Asks what holds up the drain of each node. Before all drain, the answer would name their cordons."""
+    warnings: list[str] = []
+    for node in own:
+        try:
+            answer = await admin.set_node(pb.SetNodeRequest(node=node.id, draining=True, dry_run=True))
+        except HoldfastError as error:
+            return [*warnings, f"it is not known whether anything holds up the drain: {error.message}"]
+        warnings += [f"node {node.id}: {each}" for each in answer.explanation.split(". Warning: ")[1:]]
+    return warnings
 
 
 def _host_warnings(nodes: list[Node], own: list[Node]) -> list[str]:
