@@ -43,9 +43,17 @@ def _configuration(name: str, cluster: ProcessCluster, port: int, home: Path, he
 
 @contextmanager
 def proxy(
-    name: str, cluster: ProcessCluster, certificates: Certificates, home: Path, heading: str = ""
+    name: str,
+    cluster: ProcessCluster,
+    certificates: Certificates,
+    home: Path,
+    heading: str = "",
+    prefix: str = "",
 ) -> Iterator[str]:
-    """Gives its address. home: a new folder, which also gets its log. Raises Missing."""
+    """Gives its address. Raises Missing.
+
+    home: a new folder, which also gets its log. prefix: a path, such as /cache, below which nginx serves all.
+    """
     program = shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin")
     need(name, program)
     home.mkdir()
@@ -55,6 +63,9 @@ def proxy(
         (home / f"{stem}.pem").write_bytes(Path(tls.cert).read_bytes() + Path(tls.key).read_bytes())
     (port,) = free_ports(1)
     text, file = _configuration(name, cluster, port, home, heading or GRPC_HEADINGS[name]), home / "config"
+    if prefix:
+        text = text.replace("location / {", f"location {prefix}/ {{")
+        text = text.replace("proxy_pass https://holdfast_web;", "proxy_pass https://holdfast_web/;")
     file.write_text(NGINX_AROUND.format(text) if name == "nginx" else text)
     flags = ("-e", "stderr", "-p", home, "-c", file) if name == "nginx" else ("-db", "-f", file)
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from urllib.parse import urlsplit
 
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import Browser, Page, expect, sync_playwright
+from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
 from tests.integration.browser import chromium
 
@@ -74,6 +74,16 @@ def new_page(browser: Browser) -> tuple[Page, list[str]]:
 def set_theme(page: Page, theme: str) -> None:
     page.emulate_media(color_scheme=theme)
     expect(page.locator("html")).to_have_attribute("data-theme", theme)
+
+
+def first_words(page: Page) -> Locator:
+    """What stands at the top of the page."""
+    return page.locator("main > :first-child")
+
+
+def tile(page: Page, label: str) -> Locator:
+    """The figure of the tile with this label."""
+    return page.locator(".stat", has=page.get_by_text(label, exact=True)).locator(".stat-value")
 
 
 def log_in(page: Page, token: str) -> None:

@@ -1,5 +1,6 @@
 """The pages of nodes, shards, namespaces, plans and slow operations."""
 
+import itertools
 import re
 import shlex
 import time
@@ -8,9 +9,10 @@ import pytest
 from holdfast.v1.placement_pb2 import Namespace
 from playwright.sync_api import expect
 
-from tests.console.browser import check_accessibility, log_in
+from tests.console.browser import check_accessibility, log_in, tile
 from tests.console.cluster import WebCluster, started
 from tests.console.generated_status import answer_with, generated_status
+from tests.integration.process_cluster import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -30,10 +32,6 @@ def shared_cluster(tmp_path_factory):
 
 def cells(page, table, column):
     return page.get_by_role("table", name=table).locator(f'td[data-label="{column}"]')
-
-
-def tile(page, label):
-    return page.locator(".stat", has=page.get_by_text(label, exact=True)).locator(".stat-value")
 
 
 def test_shards_and_nodes_agree_with_the_command_line(page, cluster):
@@ -79,6 +77,30 @@ def test_a_namespace_under_load_shows_its_hot_key_and_slow_operations(page, clus
     expect(page.get_by_role("dialog")).to_contain_text("Disk")
     page.keyboard.press("Escape")
     expect(page.locator("td button:focus")).to_have_count(1)
+
+
+def test_the_slowest_operation_is_named_although_it_is_not_among_the_latest(page, cluster):
+    """Also by `cluster slow`. Both say how many operations they leave out."""
+    remembered = []
+
+    def is_pushed_out():
+        for node, name in itertools.product(cluster.nodes, ["default", "shop"] * 4):
+            page.request.put(f"http://{cluster.address(node)}/v1/namespaces/{name}/keys/a", data=b"value")
+        remembered[:] = [
+            each["duration_us"] for each in cluster.run("cluster slow --limit 1000")["operations"]
+        ]
+        return max(remembered[100:], default=0) > max(remembered[:100], default=0)
+
+    eventually(is_pushed_out, "100 operations have followed the slowest", within=120)
+    count, slowest_us = len(remembered), max(remembered)
+    listed = cluster.run("cluster slow")
+    assert (listed["slowest"]["duration_us"], listed["omitted"]) == (slowest_us, count - 20)
+    page.goto(cluster.url("slow"))
+    expect(page.get_by_text(f"the latest 100 of {count} operations")).to_be_visible()
+    write = "(ms) => import('./console/kit.js').then(({ format }) => format.duration(ms))"
+    took = f"took {page.evaluate(write, slowest_us / 1000)}"
+    page.get_by_role("button", name=f"The slowest of all {count} {took}").click()
+    expect(page.get_by_role("dialog")).to_contain_text(took)
 
 
 def test_plans_are_shown_with_their_reasons(page, cluster):
@@ -231,6 +253,7 @@ def test_what_is_not_known_is_not_shown_as_zero(page, cluster):
     for column in ("Load", "Leaders", "Data"):
         expect(cells(page, "Nodes", column).first).to_have_text(UNKNOWN)
     status.placement_problem, partial.state = "", "STATE_DEGRADED"
+    status.availability.summary = "Clients can read and write as usual."
     answer_with(page, status)
     page.goto(cluster.url("overview"))
     expect(page.get_by_text("Needs attention")).to_have_count(1)

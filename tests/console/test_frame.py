@@ -11,7 +11,7 @@ import time
 import pytest
 from playwright.sync_api import expect
 
-from tests.console.browser import PHONE, check_accessibility, new_page, unlock
+from tests.console.browser import PHONE, check_accessibility, first_words, new_page, unlock
 from tests.console.generated_status import answer_with, generated_status
 from tests.integration.dev_cluster import CLI
 from tests.integration.process_cluster import eventually
@@ -25,10 +25,10 @@ ODD = '<img src=x>"\u202e\x01'
 def fleet(shared_cluster):
     """Two devices, of which one differs. The namespace alarms never evicts either, but has no devices."""
     for line in (
-        "namespace create fleet --noevict",
+        "namespace create fleet --noevict --shards 1",
         "device set lamp brightness=80 -n fleet",
         f"device sync fan 'firmware={json.dumps(ODD)}' -n fleet",
-        "namespace create alarms --noevict",
+        "namespace create alarms --noevict --hashed --shards 6",
         "put fire yes -n alarms",
     ):
         shared_cluster.run(line)
@@ -36,6 +36,11 @@ def fleet(shared_cluster):
 
 def health(page):
     return page.locator(".page-title .badge")
+
+
+def run_command(cluster, line):
+    words = [*CLI, *shlex.split(line), "--endpoints", cluster.address(1), "--timeout", "30s"]
+    return subprocess.run(words, capture_output=True, text=True, check=False)
 
 
 def open_overview(page, cluster):
@@ -70,16 +75,32 @@ def test_a_command_works_as_it_is_shown(page, cluster):
 
 
 def test_a_lost_majority_is_reported_until_it_returns(page, cluster):
-    """First one node dies, then a second. Figures that need the majority are marked as old."""
+    """First one node dies, then a second. Figures that need the majority are marked as old.
+
+    The console and `cluster health` begin with the same words, and each command that they advise works.
+    """
     open_overview(page, cluster)
     cluster.nodes[3].kill()
     expect(page.locator(".findings").get_by_role("link", name="node 3").first).to_be_visible()
+    expect(first_words(page)).to_contain_text("Clients can read and write as usual, although 8 of 8 shards")
     cluster.nodes[2].kill()
+    expect(first_words(page)).to_contain_text("Through node 1, clients can only read data that may be old.")
+    expect(first_words(page)).to_contain_text(re.compile("writes fail.*Reads at ANY work.*placement group"))
+    expect(page.get_by_text("8 of 8 unavailable")).to_be_visible()
+    printed = run_command(cluster, "cluster health")
+    assert printed.stdout.splitlines()[0].split() == first_words(page).inner_text().split()
+    advised = {*page.locator(".findings code").all_inner_texts(), *re.findall("`(.*?)`", printed.stderr)}
+    assert "holdfast recover plan" in advised
+    for command in advised:
+        assert run_command(cluster, command.removeprefix("holdfast ")).returncode == 0, command
     expect(page.locator(".finding.tone-bad").first).to_contain_text("holdfast recover")
     expect(page.locator(".old-mark").first).to_be_visible()
     expect(page.get_by_text("Not from all nodes").first).to_be_visible()
     check_accessibility(page)
-    page.get_by_role("link", name="Users").click()
+    page.goto(cluster.url("nodes?id=2"))
+    expect(page.locator(".command")).to_contain_text(["node show 2"])
+    expect(page.locator(".command")).to_have_count(1)
+    expect(page.get_by_text("more findings, which may also apply here")).to_be_visible()
     page.get_by_role("link", name="What to do").click()
     cluster.start()
     expect(health(page)).to_have_text("Healthy")
@@ -229,22 +250,27 @@ def test_the_focus_follows_its_row(page, cluster):
     assert page.evaluate(rotate) == ["a"] * 4
 
 
-def test_a_slow_operation_stays_while_it_has_the_focus(page, cluster):
-    """Although each answer has only new ones, as under load."""
-    page.clock.install()
+def test_slow_operations_go_on_after_a_dialog_and_keep_the_focus(page, cluster):
+    """Each answer has only new ones, as under load. Escape gives the focus back to the row, which stays."""
     numbers = itertools.count(1)
 
     def answer(route):
-        route.fulfill(json={"operations": [{"kind": "put", "node": 1, "durationUs": next(numbers)}]})
+        operation = {"kind": "put", "node": 1, "durationUs": 1000 * next(numbers)}
+        route.fulfill(json={"operations": [operation]})
 
+    page.clock.install()
     page.route("**/ListSlowOperations", answer)
     page.goto(cluster.url("slow"))
-    opener = page.get_by_role("button", name="Put")
-    opener.press("Shift")
-    for _ in range(2):  # the second call shows that the first answer was taken
-        with page.expect_response("**/ListSlowOperations"):
-            page.clock.fast_forward(3000)
-    expect(opener).to_be_focused()
+    page.get_by_role("button", name="Put").last.press("Enter")
+    opened = page.get_by_role("dialog").get_by_role("heading").inner_text().removeprefix("Put took ")
+    page.keyboard.press("Escape")
+    expect(page.get_by_role("dialog")).to_be_hidden()
+    durations = page.locator('td[data-label="Duration"]')
+    for _ in range(2):
+        newest = durations.first.inner_text()
+        page.clock.fast_forward(3000)
+        expect(durations.first).not_to_have_text(newest)
+    expect(page.locator('tr:has(:focus) td[data-label="Duration"]')).to_have_text(opened)
 
 
 def test_text_that_is_slow_to_lay_out_is_cut_sooner(page, cluster):
@@ -263,7 +289,7 @@ def test_text_that_is_slow_to_lay_out_is_cut_sooner(page, cluster):
 
 
 def test_a_hidden_tab_makes_no_calls(page, cluster):
-    """Not in an hour; and it calls at once when it is shown again."""
+    """Not in an hour. When it is shown again it calls at once, and its data is old until the answer."""
     page.clock.install()
     open_overview(page, cluster)
     hide = """async (hidden) => {
@@ -278,8 +304,14 @@ def test_a_hidden_tab_makes_no_calls(page, cluster):
     page.clock.fast_forward("01:00:00")
     page.clock.run_for(3000)
     assert page.evaluate("calls") == 0
-    with page.expect_response("**/GetStatus"):
+    held = []
+    page.route("**/GetStatus", lambda route: held.append(route))  # noqa: PLW0108 - it must be a function
+    with page.expect_request("**/GetStatus"):
         page.evaluate(hide, False)
+    expect(health(page)).to_have_text("Not known")
+    expect(page.locator(".old-mark").first).to_contain_text("As of")
+    page.unroute("**/GetStatus")
+    expect(health(page)).to_have_text("Healthy")
 
 
 def test_a_page_that_is_left_frees_its_memory(page, cluster):

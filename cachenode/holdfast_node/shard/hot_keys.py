@@ -2,14 +2,15 @@
 
 One operation in SAMPLE_EVERY is counted, in a table of bounded size (Misra and Gries, 1982), for WINDOW_S at
 a time. Every key with more than 1 / COUNTERS of the samples stays in the table. So a key that becomes hot is
-known after at most two windows. The module reads no clock: `now` is monotonic seconds.
+known after at most two windows. One window has too few samples of a less busy key, so its rate is a moving
+average. The module reads no clock: `now` is monotonic seconds.
 """
 
 from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from holdfast_node.cache.op import Op
 
@@ -17,8 +18,19 @@ SAMPLE_EVERY: Final = 16
 COUNTERS: Final = 128
 WINDOW_S: Final = 0.4
 SAMPLES_MIN: Final = 3  # fewer samples may be chance
+SAMPLES_ENOUGH: Final = 12  # with so many, one window gives the rate
+DECAY: Final = 0.9  # the weight that a moving average keeps from one window to the next
+FORGET_S: Final = 1.5  # a key without a sample for so long has cooled down
 HOT_PER_S: Final = 500
 """The read rate from which a key is reported to clients as hot."""
+
+
+class _Average(NamedTuple):
+    """The samples of a key and the time in which they were taken, both with decay."""
+
+    samples: float
+    seconds: float
+    sampled_at: float
 
 
 class HotKeys:
@@ -32,6 +44,7 @@ class HotKeys:
         self.hot: frozenset[bytes] = frozenset()
         self._rates: dict[bytes, int] = {}
         self._counts: dict[bytes, int] = {}
+        self._averages: dict[bytes, _Average] = {}
         self._began = 0.0
         self._skip = 0
         self._random = random.Random(0)  # a fixed step could always miss a key in a repeating pattern
@@ -53,19 +66,38 @@ class HotKeys:
             self._counts = {other: count - 1 for other, count in counts.items() if count > 1}
 
     def rates(self, now: float) -> dict[bytes, int]:
-        """Returns each key's estimated operations per second in the last window."""
+        """Returns each key's estimated operations per second."""
         self._end_window(now)
         return self._rates
 
     def _end_window(self, now: float) -> None:
         elapsed = now - self._began
-        if elapsed >= WINDOW_S:
-            counts = self._counts.items() if elapsed < 2 * WINDOW_S else ()
-            self._rates = {
-                key: int(n * SAMPLE_EVERY / elapsed) for key, n in counts if key and n >= SAMPLES_MIN
-            }
-            self.hot = frozenset(key for key, rate in self._rates.items() if rate >= HOT_PER_S)
-            self._counts, self._began = {}, now
+        if elapsed < WINDOW_S:
+            return
+        counts, self._counts, self._began = self._counts, {}, now
+        counts.pop(b"", None)
+        if elapsed >= 2 * WINDOW_S:
+            counts, self._averages = {}, {}
+        busy = {key: int(n * SAMPLE_EVERY / elapsed) for key, n in counts.items() if n >= SAMPLES_ENOUGH}
+        self.hot = frozenset(key for key, rate in busy.items() if rate >= HOT_PER_S)
+        self._update_averages(counts, elapsed, now)
+        self._rates = busy | {
+            key: int(average.samples * SAMPLE_EVERY / average.seconds)
+            for key, average in self._averages.items()
+            if average.samples >= SAMPLES_MIN
+        }
+
+    def _update_averages(self, counts: dict[bytes, int], elapsed: float, now: float) -> None:
+        """Adds a window to the moving averages of the keys that have too few samples in it."""
+        earlier, self._averages = self._averages, {}
+        new = _Average(0.0, 0.0, now)
+        for key in earlier | counts:
+            count = counts.get(key, 0)
+            samples, seconds, sampled_at = earlier.get(key, new)
+            if count:
+                sampled_at = now
+            if count < SAMPLES_ENOUGH and now - sampled_at < FORGET_S:
+                self._averages[key] = _Average(DECAY * samples + count, DECAY * seconds + elapsed, sampled_at)
 
 
 def item_keys(ops: Sequence[Op]) -> list[bytes]:

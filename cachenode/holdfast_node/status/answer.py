@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import math
 from collections import Counter
@@ -10,21 +11,25 @@ from typing import Final
 
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.protocol.shard_messages import shard_message
+from holdfast._shared.status import hot_keys
 from holdfast._shared.status.advice import advice_for, severity_of
-from holdfast._shared.status.problems import UNAVAILABLE, Problem
+from holdfast._shared.status.problems import UNAVAILABLE, Problem, placement_serves
 from holdfast._shared.status.rates import Sums, percentile_ms
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard
 from holdfast.v1 import cluster_pb2 as pb
+from holdfast.v1.placement_pb2 import HotKey
 
 from holdfast_node.access.permissions import Grants
 from holdfast_node.jobs.listing import may_read_job, may_read_workers
 from holdfast_node.monitoring.histogram import SECONDS
+from holdfast_node.status.availability import availability_of
 from holdfast_node.status.cluster_view import ClusterView
 from holdfast_node.status.gathering import Gathered
 
 _PER_SECOND = ("reads", "writes", "read_bytes", "write_bytes", "evictions", "expiries", "refusals")
 OF_A_KIND_MAX: Final = 3
+HOT_KEYS_MAX: Final = 10
 TEXT_CHARS_MAX: Final = 2000
 _OF_STATS: Final = frozenset(
     ("queue-full", "queue-stuck", "set-aside", "at-limit", "near-limit", "shard-full", "mirror-behind")
@@ -34,16 +39,19 @@ _REFUSING: Final = UNAVAILABLE | {"source-fenced"}
 
 
 def status_message(
-    gathered: Gathered, request: pb.GetStatusRequest, grants: Grants, incarnation: int
+    gathered: Gathered, request: pb.GetStatusRequest, grants: Grants, node: int, incarnation: int
 ) -> pb.GetStatusResponse:
-    """Builds a GetStatus response, except for `node` and `placement_age_ms`."""
+    """Builds a GetStatus response of `node`, except for `placement_age_ms`."""
     cluster_view, overview = gathered.view, gathered.view.overview
     problems = visible_problems(gathered.problems, grants)
+    findings = findings_of(problems, grants, has_placement=placement_serves(gathered.problems))
     answer = pb.GetStatusResponse(
         cluster_id=overview.cluster_id, gathered_ms=gathered.wall_ms, refresh_ms=gathered.refresh_ms,
-        findings=findings_of(problems, grants), placement_problem=gathered.placement_problem,
+        node=node, findings=findings, placement_problem=gathered.placement_problem,
     )  # fmt: skip
     shards = _add_namespaces(answer, gathered, grants)
+    if availability := availability_of(cluster_view, gathered.services, shards, node):
+        answer.availability.CopyFrom(availability)
     gravest = {problem.namespace: problem for problem in reversed(problems)}
     for status in answer.namespaces:
         if status.namespace.name in gravest:
@@ -66,8 +74,8 @@ def status_message(
         answer.placement.CopyFrom(shard_message(overview.placement))
         answer.placement.leader = answer.placement_status.leader
     if request.group and (group := overview.group(request.group)):
-        for node, replica in overview.replicas_of(group):
-            answer.replicas[node].CopyFrom(replica)
+        for holder, replica in overview.replicas_of(group):
+            answer.replicas[holder].CopyFrom(replica)
     return answer
 
 
@@ -84,9 +92,10 @@ def _add_namespaces(answer: pb.GetStatusResponse, gathered: Gathered, grants: Gr
             continue
         visible += shards
         shard_statuses = [view.shards[shard.group] for shard in shards]
-        status = answer.namespaces.add(
-            namespace=space, state=max(shard_status.state for shard_status in shard_statuses)
-        )
+        states = Counter(shard_status.state for shard_status in shard_statuses)
+        status = answer.namespaces.add(namespace=space, state=max(states))
+        status.unavailable_shards = states[pb.ShardStatus.STATE_UNAVAILABLE]
+        status.degraded_shards = states[pb.ShardStatus.STATE_DEGRADED]
         if not grants.may_count(name):
             continue
         _add_content(status, shard_statuses, view)
@@ -98,13 +107,19 @@ def _add_namespaces(answer: pb.GetStatusResponse, gathered: Gathered, grants: Gr
             total.update(rates)
         nodes = {replica.node for replicas in {shard.replicas for shard in shards} for replica in replicas}
         status.rates.CopyFrom(rates_message(rates, is_partial=not nodes <= view.reports.keys()))
-        status.hot_keys.extend(view.hot_keys.get(name, ()))
-        for hot in status.hot_keys:
-            if not hot.key.startswith(grants.to_keys(name).read):
-                hot.ClearField("key")
+        status.hot_keys.extend(_visible_hot_keys(view.hot_keys.get(name, []), grants))
     if counted := [status.rates for status in answer.namespaces if status.HasField("rates")]:
         answer.rates.CopyFrom(rates_message(total, is_partial=any(each.is_partial for each in counted)))
     return visible
+
+
+def _visible_hot_keys(keys: list[HotKey], grants: Grants) -> list[HotKey]:
+    """Returns the busiest keys, after adding up those that the caller may not read."""
+    visible = [copy.copy(hot) for hot in keys]
+    for hot in visible:
+        if not hot.key.startswith(grants.to_keys(hot.namespace).read):
+            hot.ClearField("key")
+    return hot_keys.summed(visible)[:HOT_KEYS_MAX]
 
 
 def _add_content(status: pb.NamespaceStatus, shards: list[pb.ShardStatus], view: ClusterView) -> None:
@@ -152,14 +167,14 @@ def severity_number(problem: Problem) -> pb.Finding.Severity.ValueType:
     return pb.Finding.Severity.Value(f"SEVERITY_{severity_of(problem).upper()}")
 
 
-def findings_of(visible: Iterable[Problem], grants: Grants) -> list[pb.Finding]:
+def findings_of(visible: Iterable[Problem], grants: Grants, *, has_placement: bool) -> list[pb.Finding]:
     """Lists the first few problems of each kind, and counts the rest. The input must be grouped by kind."""
     findings: list[pb.Finding] = []
     counts = Counter[str]()
     for problem in visible:
         counts[problem.kind] += 1
         if counts[problem.kind] <= OF_A_KIND_MAX:
-            findings.append(_message(problem, grants))
+            findings.append(_message(problem, grants, has_placement))
         else:
             findings[-1].more += 1
     return findings
@@ -176,8 +191,8 @@ def concerns(problem: Problem, grants: Grants) -> bool:
     return problem.kind in _REFUSING and bool(problem.namespace) and grants.sees(problem.namespace)
 
 
-def _message(problem: Problem, grants: Grants) -> pb.Finding:
-    text, advice = problem.text, advice_for(problem)
+def _message(problem: Problem, grants: Grants, has_placement: bool) -> pb.Finding:
+    text, advice = problem.text, advice_for(problem, has_placement=has_placement)
     if problem.detail and may_read_job(grants, problem.namespace, problem.job):
         text += f": {problem.detail}"
     if problem.kind in _REFUSING and not grants.may_monitor:  # the usual commands would be denied

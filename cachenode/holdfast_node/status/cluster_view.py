@@ -9,7 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from holdfast._shared.status import problems
+from holdfast._shared.status import hot_keys, problems
 from holdfast._shared.status.overview import Overview
 from holdfast._shared.status.problems import OUTAGES, UNAVAILABLE, Problem
 from holdfast._shared.status.rates import Sums, sums_of
@@ -17,7 +17,6 @@ from holdfast.shardmap import Shard
 from holdfast.v1 import cluster_pb2 as pb
 from holdfast.v1 import placement_pb2 as placement
 
-HOT_KEYS_MAX: Final = 10
 RECENT_S: Final = 15.0
 """How long after the next view is due the previous one still serves as the baseline for rates."""
 SPAN_S_MIN: Final = 0.5
@@ -193,15 +192,7 @@ class ClusterView:
 
 def _hot_keys(reports: Iterable[Report]) -> dict[str, list[placement.HotKey]]:
     """Returns each namespace's hottest keys, summed over all nodes since any replica may serve reads."""
-    sums: dict[tuple[str, bytes], placement.HotKey] = {}
-    for answer, _ in reports:
-        for hot in answer.hot_keys:
-            new = placement.HotKey(namespace=hot.namespace, group=hot.group, key=hot.key)
-            total = sums.setdefault((hot.namespace, hot.key), new)
-            total.reads_per_s += hot.reads_per_s
-            total.writes_per_s += hot.writes_per_s
     by_namespace: dict[str, list[placement.HotKey]] = {}
-    for hot in sorted(sums.values(), key=lambda each: -each.reads_per_s - each.writes_per_s):
-        if len(own := by_namespace.setdefault(hot.namespace, [])) < HOT_KEYS_MAX:
-            own.append(hot)
+    for hot in hot_keys.summed(hot for report in reports for hot in report.answer.hot_keys):
+        by_namespace.setdefault(hot.namespace, []).append(hot)
     return by_namespace

@@ -44,6 +44,7 @@ from holdfast_node.rpc.placement.convert import known_namespaces
 from holdfast_node.rpc.placement.service import PlacementService
 from holdfast_node.run_in_slices import collect_in_slices
 from holdfast_node.status import checks, upkeep
+from holdfast_node.status.availability import Service, shard_services
 from holdfast_node.status.cluster_view import ClusterView, Report
 
 log = logging.getLogger(__name__)
@@ -98,6 +99,7 @@ class Gathered(NamedTuple):
     Attributes:
         problems: The findings, most severe first and grouped by kind.
         namespaces: The namespaces according to this node's metadata, without sizes.
+        services: What each shard does for clients, by its id.
     """
 
     view: ClusterView
@@ -108,6 +110,7 @@ class Gathered(NamedTuple):
     placement_problem: str
     wall_ms: int
     refresh_ms: int
+    services: dict[int, Service]
 
 
 def why_silent(error: HoldfastError | None) -> str:
@@ -213,7 +216,8 @@ class Gatherer:
         per_check = await collect_in_slices(map(list, self._checks(view, shards, spaces, wall_ms)))
         problems = sorted(chain.from_iterable(per_check), key=lambda each: (rank_of(each), each.kind))
         why = self._why_not_led(view)
-        return Gathered(view, problems, shards, spaces, self._stored, why, wall_ms, refresh_ms)
+        services = shard_services(view, spaces, lambda name: context.authorizer.closed(name) is not None)
+        return Gathered(view, problems, shards, spaces, self._stored, why, wall_ms, refresh_ms, services)
 
     def _checks(
         self, view: ClusterView, shards: ShardMap, spaces: list[pb.Namespace], now_ms: int

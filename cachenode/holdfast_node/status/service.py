@@ -29,10 +29,8 @@ class ClusterService:
 
     async def _get_status(self, request: pb.GetStatusRequest, call: Call) -> pb.GetStatusResponse:
         context, gathered = self._context, await self._gatherer.latest()
-        answer = status_message(
-            gathered, request, call.caller.grants("Cluster/GetStatus"), context.incarnation
-        )
-        answer.node = context.node
+        grants = call.caller.grants("Cluster/GetStatus")
+        answer = status_message(gathered, request, grants, context.node, context.incarnation)
         if gathered.stored is not None:
             answer.placement_age_ms = int(1000 * (context.now() - gathered.stored.at))
         return answer

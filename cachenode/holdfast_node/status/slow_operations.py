@@ -45,15 +45,23 @@ class TracingService:
         own = context.slow.latest() if request.node in (0, context.node) else []
         own = [timed for timed in own if request.namespace in ("", timed.namespace)]
         operations = [self._message(timed) for timed in own[:limit]]
+        slowest = [self._message(max(own, key=lambda timed: timed.seconds))] if own else []
+        count = len(own)
         targets = [node for node in peers if request.node in (0, node)]
         response = pb.ListSlowOperationsResponse(threshold_ms=context.slow.threshold_ms)
         for reply in await ask_nodes(context, self._forwarder, targets, request, PEER_S, caller=call.caller):
             if reply.answer is None:
                 response.silent_nodes.add(node=reply.node, problem=reply.why_missing())
-            else:
-                operations += reply.answer.operations
+                continue
+            operations += reply.answer.operations
+            count += len(reply.answer.operations) + reply.answer.omitted
+            if reply.answer.HasField("slowest"):
+                slowest.append(reply.answer.slowest)
         operations.sort(key=lambda operation: -operation.began_ms)
         response.operations.extend(operations[:limit])
+        response.omitted = count - len(response.operations)
+        if operations:  # a node of 0.7.0 names no slowest one
+            response.slowest.CopyFrom(max(slowest + operations, key=lambda operation: operation.duration_us))
         return response
 
     def _message(self, timed: Timed) -> pb.SlowOperation:

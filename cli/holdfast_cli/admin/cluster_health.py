@@ -1,7 +1,8 @@
 """`holdfast cluster health`: reports problems and what to do about them.
 
 The command checks nodes and leaders itself, as a node does for Cluster.GetStatus. It therefore sees both
-sides of a network partition. All other findings come from a node.
+sides of a network partition. All other findings come from a node, and so does the text on what clients can
+still do.
 """
 
 from __future__ import annotations
@@ -13,17 +14,23 @@ from typing import TYPE_CHECKING
 import click
 from holdfast._shared.status.advice import CRITICAL, WARNING, advice_for, rank_of, severity_of
 from holdfast._shared.status.overview import Overview, word
-from holdfast._shared.status.problems import FOUND_KINDS, Problem, find_problems
+from holdfast._shared.status.problems import (
+    FOUND_KINDS,
+    UNAVAILABLE,
+    Problem,
+    find_problems,
+    placement_serves,
+)
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import EXIT_ERROR, Options, cluster_options, note
 from holdfast_cli.lazy import asyncio, cluster_pb2, survey
-from holdfast_cli.output import Fields, count_text, print_json, warn
+from holdfast_cli.output import Fields, count_text, json_fields, print_json, warn
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
-    from holdfast.v1.cluster_pb2 import Finding
+    from holdfast.v1.cluster_pb2 import Availability, Finding, GetStatusResponse
 
 EXAMPLES = """
 # Print each problem and what to do about it; exit code 1 if there is any
@@ -33,12 +40,15 @@ $ holdfast cluster health
 $ holdfast cluster health -o json | jq .healthy
 """
 REDUNDANT_REPLICAS = 3
+REFRESH_S_MAX = 5.0
 
 
 @cluster_options
 @click.pass_context
 def health(ctx: click.Context, options: Options) -> None:
     """Checks that all nodes are up and all shards have a leader.
+
+    In an outage, the first line says what clients can still do.
 
     \b
     The exit code is 1 if a node is down, or if:
@@ -54,18 +64,20 @@ def health(ctx: click.Context, options: Options) -> None:
     backups, and about replicas that are still missing after the cluster has grown. Warnings do not change the
     exit code.
     """  # noqa: D301 click keeps the line breaks after \b
-    overview, findings = call_admin(
-        options, lambda admin: asyncio.gather(survey.overview(admin), node_findings(admin))
-    )
-    further = list(further_findings(findings, overview))
+    overview, status = call_admin(options, _examine)
+    further = list(further_findings(_findings_in(status), overview))
+    availability = _availability_in(status)
     warn(options, *overview.warnings)
-    problems = [_problem_fields(problem) for problem in sorted(find_problems(overview), key=rank_of)]
+    own = sorted(find_problems(overview), key=rank_of)
+    has_placement = placement_serves(own)
+    problems = [_problem_fields(problem, has_placement=has_placement) for problem in own]
     problems += [finding for finding in further if finding["severity"] == CRITICAL]
     warnings = [finding for finding in further if finding["severity"] != CRITICAL]
     if options.is_json:
         print_json(
             {
                 "healthy": not problems,
+                "availability": json_fields(availability) if availability else None,
                 "complaints": [problem["text"] for problem in problems],
                 "unanswered": list(overview.unanswered),
                 "insecure_nodes": [node.id for node in overview.nodes if node.insecure],
@@ -73,6 +85,8 @@ def health(ctx: click.Context, options: Options) -> None:
             }
         )
     else:
+        if availability and (problems or availability.calls_fail):
+            click.echo(f"{availability.summary} {availability.details}".rstrip())
         if not problems:
             click.echo(_summary(overview, warnings))
         _print(problems, are_problems=True)
@@ -80,6 +94,20 @@ def health(ctx: click.Context, options: Options) -> None:
         _print([finding for finding in warnings if finding["kind"] != "insecure"], are_problems=False)
     if problems:
         ctx.exit(EXIT_ERROR)
+
+
+async def _examine(admin: Connection) -> tuple[Overview, GetStatusResponse | HoldfastError]:
+    """Returns the command's own view of the cluster, and a node's.
+
+    A node shares its status among callers for a while, so it is asked again if it lacks an outage.
+    """
+    overview, status = await asyncio.gather(survey.overview(admin), _node_status(admin))
+    if not isinstance(status, HoldfastError):
+        outages = {problem.kind for problem in find_problems(overview)} & {"node-down", *UNAVAILABLE}
+        if outages - {finding.kind for finding in status.findings}:
+            await asyncio.sleep(min(status.refresh_ms / 1000, REFRESH_S_MAX))
+            status = await _node_status(admin)
+    return overview, status
 
 
 def _summary(overview: Overview, warnings: list[Fields]) -> str:
@@ -95,16 +123,30 @@ def _summary(overview: Overview, warnings: list[Fields]) -> str:
     return "; ".join(parts)
 
 
-async def node_findings(admin: Connection) -> list[Fields]:
-    """Fetches the health findings from a node.
-
-    A failure to fetch them is reported as a problem, because they might have included one.
-    """
+async def _node_status(admin: Connection) -> GetStatusResponse | HoldfastError:
     try:
-        return list(map(_finding_fields, (await admin.get_status(cluster_pb2.GetStatusRequest())).findings))
+        return await admin.get_status(cluster_pb2.GetStatusRequest())
     except HoldfastError as error:
-        problem = Problem("unchecked", f"only nodes and shards were checked: {error}")
+        return error
+
+
+async def node_findings(admin: Connection) -> list[Fields]:
+    """Fetches the health findings from a node."""
+    return _findings_in(await _node_status(admin))
+
+
+def _findings_in(status: GetStatusResponse | HoldfastError) -> list[Fields]:
+    """Returns a node's findings. A failure to fetch them is a problem, because they might have included one."""
+    if isinstance(status, HoldfastError):
+        problem = Problem("unchecked", f"only nodes and shards were checked: {status}")
         return [_fields(problem, CRITICAL, "", more=0)]
+    return list(map(_finding_fields, status.findings))
+
+
+def _availability_in(status: GetStatusResponse | HoldfastError) -> Availability | None:
+    if isinstance(status, HoldfastError) or not status.HasField("availability"):
+        return None
+    return status.availability
 
 
 def further_findings(findings: list[Fields], overview: Overview) -> Iterator[Fields]:
@@ -117,8 +159,8 @@ def further_findings(findings: list[Fields], overview: Overview) -> Iterator[Fie
             yield _problem_fields(Problem("unchecked", text, finding["node"]))
 
 
-def _problem_fields(problem: Problem) -> Fields:
-    return _fields(problem, severity_of(problem), advice_for(problem), more=0)
+def _problem_fields(problem: Problem, *, has_placement: bool = True) -> Fields:
+    return _fields(problem, severity_of(problem), advice_for(problem, has_placement=has_placement), more=0)
 
 
 def _finding_fields(finding: Finding) -> Fields:

@@ -54,10 +54,12 @@ def slow(options: Options, namespace: str | None, limit: int) -> None:
         empty_text = f"no operation has taken {answer.threshold_ms} ms or more"
         empty_text += " on the nodes that have answered" * bool(answer.silent_nodes)
     print_rows(options, fields["operations"], _COLUMNS, document=fields, empty=empty_text)
-    if answer.operations:
-        print_notes(
-            options, f"the slowest: {max(answer.operations, key=lambda each: each.duration_us).advice}"
-        )
+    if answer.omitted:
+        listed = len(answer.operations)
+        print_notes(options, f"the latest {listed} of {listed + answer.omitted}; --limit shows more")
+    if answer.HasField("slowest"):
+        slowest = answer.slowest
+        print_notes(options, f"the slowest took {_took(slowest.duration_us)}: {slowest.advice}")
     print_notes(
         options, *(f"node {silent.node} is missing: {silent.problem}" for silent in answer.silent_nodes)
     )

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 import click
+from holdfast._shared.status.hot_keys import LISTED_PER_S, summed
 from holdfast._shared.status.overview import Overview
 from holdfast.errors import HoldfastError
 from holdfast.shardmap import Shard
@@ -59,7 +60,8 @@ _COLUMNS: Columns[Shard] = {
     "LEADER": "leader", "NAMESPACE": "namespace", "RANGE": range_text,
 }  # fmt: skip
 _KEY_COLUMNS: Columns[HotKey] = {
-    "READS/S": "reads_per_s", "WRITES/S": "writes_per_s", "SHARD": "shard", "NAMESPACE": "namespace",
+    "READS/S": lambda hot: hot.reads_per_s or None, "WRITES/S": lambda hot: hot.writes_per_s or None,
+    "SHARD": "shard", "NAMESPACE": "namespace",
     "KEY": lambda hot: bytes_text(hot.key) or "(keys you may not read)",
 }  # fmt: skip
 
@@ -103,14 +105,8 @@ async def _hot_keys(options: Options, admin: Connection) -> list[HotKey]:
 
     nodes, warnings = await survey.nodes(admin)
     warn(options, *warnings)
-    sums: dict[tuple[int, bytes], HotKey] = {}
-    for keys in await asyncio.gather(*(keys_of(node) for node in nodes if node.address)):
-        for hot_key in keys:
-            known = sums.setdefault((hot_key.group, hot_key.key), hot_key)
-            if known is not hot_key:
-                known.reads_per_s += hot_key.reads_per_s
-                known.writes_per_s += hot_key.writes_per_s
-    return sorted(sums.values(), key=lambda each: -each.reads_per_s - each.writes_per_s)
+    reported = await asyncio.gather(*(keys_of(node) for node in nodes if node.address))
+    return summed(hot for keys in reported for hot in keys)
 
 
 def _key_fields(hot: HotKey) -> Fields:
@@ -118,9 +114,7 @@ def _key_fields(hot: HotKey) -> Fields:
     return {**rates, "shard": hot.group, "namespace": hot.namespace, **bytes_field("key", hot.key or None)}
 
 
-@click.option(
-    "--keys", "of_keys", is_flag=True, help="List the hot keys of the last second instead of shards."
-)
+@click.option("--keys", "of_keys", is_flag=True, help="List the keys that are hot now instead of shards.")
 @click.option("-n", "--namespace", help="Only this namespace.")
 @click.option(
     "--by", "order", type=click.Choice(list(ORDERS)), default="writes", show_default=True, help="Order."
@@ -143,10 +137,12 @@ def top(
         hot_keys = call_admin(options, lambda admin: _hot_keys(options, admin))
         keys = [each for each in hot_keys if namespace in (None, each.namespace)]
         empty_text = (
-            "no key stands out: a key is listed once it gets about 100 operations per second and 1 % of its"
-            " shard's operations"
+            f"no key stands out: a key is listed once it gets about {LISTED_PER_S} operations per second and"
+            " 1 % of its shard's operations"
         )
         print_rows(options, keys[:limit], _KEY_COLUMNS, _key_fields, empty=empty_text)
+        if len(keys) > limit:
+            print_notes(options, f"{limit} of {len(keys)} keys; --limit shows more")
         return
     overview, rates = call_admin(options, lambda admin: _measure(admin, over_s))
     warn(options, *overview.warnings)

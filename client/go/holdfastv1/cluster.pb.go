@@ -75,7 +75,7 @@ func (x Finding_Severity) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Finding_Severity.Descriptor instead.
 func (Finding_Severity) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{2, 0}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{3, 0}
 }
 
 type ShardStatus_State int32
@@ -130,7 +130,7 @@ func (x ShardStatus_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ShardStatus_State.Descriptor instead.
 func (ShardStatus_State) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{3, 0}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{4, 0}
 }
 
 type ClusterEvent_State int32
@@ -186,7 +186,7 @@ func (x ClusterEvent_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ClusterEvent_State.Descriptor instead.
 func (ClusterEvent_State) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{10, 0}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{11, 0}
 }
 
 type GetStatusRequest struct {
@@ -281,6 +281,8 @@ type GetStatusResponse struct {
 	PlacementProblem string `protobuf:"bytes,11,opt,name=placement_problem,json=placementProblem,proto3" json:"placement_problem,omitempty"`
 	// The age of that last answer in ms. Absent if this node has never had one.
 	PlacementAgeMs *uint64 `protobuf:"varint,12,opt,name=placement_age_ms,json=placementAgeMs,proto3,oneof" json:"placement_age_ms,omitempty"`
+	// What clients can still do with `namespaces`. Absent if there is no outage.
+	Availability *Availability `protobuf:"bytes,18,opt,name=availability,proto3" json:"availability,omitempty"`
 	// The nodes. A node that did not answer is DOWN, and has a `problem`.
 	Nodes []*Node `protobuf:"bytes,13,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// The placement group, and its state.
@@ -408,6 +410,13 @@ func (x *GetStatusResponse) GetPlacementAgeMs() uint64 {
 	return 0
 }
 
+func (x *GetStatusResponse) GetAvailability() *Availability {
+	if x != nil {
+		return x.Availability
+	}
+	return nil
+}
+
 func (x *GetStatusResponse) GetNodes() []*Node {
 	if x != nil {
 		return x.Nodes
@@ -443,6 +452,70 @@ func (x *GetStatusResponse) GetReplicas() map[uint32]*ReplicaStatus {
 	return nil
 }
 
+// What clients can still do in an outage, as far as the answering node sees. A namespace's own limits are no outage.
+type Availability struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One human-readable sentence, such as "Clients can only read data that may be old."
+	Summary string `protobuf:"bytes,1,opt,name=summary,proto3" json:"summary,omitempty"`
+	// Further sentences: how many shards are affected, and which writes and read levels work in them. May be empty.
+	Details string `protobuf:"bytes,2,opt,name=details,proto3" json:"details,omitempty"`
+	// True if reads or writes of keys fail, or may fail.
+	CallsFail     bool `protobuf:"varint,3,opt,name=calls_fail,json=callsFail,proto3" json:"calls_fail,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Availability) Reset() {
+	*x = Availability{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Availability) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Availability) ProtoMessage() {}
+
+func (x *Availability) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Availability.ProtoReflect.Descriptor instead.
+func (*Availability) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Availability) GetSummary() string {
+	if x != nil {
+		return x.Summary
+	}
+	return ""
+}
+
+func (x *Availability) GetDetails() string {
+	if x != nil {
+		return x.Details
+	}
+	return ""
+}
+
+func (x *Availability) GetCallsFail() bool {
+	if x != nil {
+		return x.CallsFail
+	}
+	return false
+}
+
 // A problem with the cluster, and advice on what to do about it.
 type Finding struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -466,7 +539,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[2]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -478,7 +551,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[2]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -491,7 +564,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{2}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Finding) GetSeverity() Finding_Severity {
@@ -579,7 +652,7 @@ type ShardStatus struct {
 
 func (x *ShardStatus) Reset() {
 	*x = ShardStatus{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[3]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -591,7 +664,7 @@ func (x *ShardStatus) String() string {
 func (*ShardStatus) ProtoMessage() {}
 
 func (x *ShardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[3]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -604,7 +677,7 @@ func (x *ShardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStatus.ProtoReflect.Descriptor instead.
 func (*ShardStatus) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ShardStatus) GetGroup() uint64 {
@@ -665,21 +738,26 @@ type NamespaceStatus struct {
 	State ShardStatus_State `protobuf:"varint,2,opt,name=state,proto3,enum=holdfast.v1.ShardStatus_State" json:"state,omitempty"`
 	// This and the next two fields need the MONITOR permission, or permission to read all keys of the namespace.
 	Rates *Rates `protobuf:"bytes,3,opt,name=rates,proto3" json:"rates,omitempty"`
-	// The 10 busiest keys at most, busiest first, summed over all nodes.
+	// The 10 busiest keys at most, busiest first, summed over all nodes. The keys of a shard that the caller may not read
+	// are summed in one entry.
 	HotKeys []*HotKey `protobuf:"bytes,4,rep,name=hot_keys,json=hotKeys,proto3" json:"hot_keys,omitempty"`
 	// For a mirror, its replication lag: the age of its oldest shard, in seconds. Absent if a copy is incomplete or a
 	// shard has no leader.
 	MirrorAgeS *float64 `protobuf:"fixed64,5,opt,name=mirror_age_s,json=mirrorAgeS,proto3,oneof" json:"mirror_age_s,omitempty"`
 	// The severity of the worst finding about this namespace that the caller may see, even if that finding was omitted
 	// from the list. UNSPECIFIED if there is none.
-	Severity      Finding_Severity `protobuf:"varint,6,opt,name=severity,proto3,enum=holdfast.v1.Finding_Severity" json:"severity,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Severity Finding_Severity `protobuf:"varint,6,opt,name=severity,proto3,enum=holdfast.v1.Finding_Severity" json:"severity,omitempty"`
+	// How many of its shards are UNAVAILABLE.
+	UnavailableShards uint32 `protobuf:"varint,7,opt,name=unavailable_shards,json=unavailableShards,proto3" json:"unavailable_shards,omitempty"`
+	// How many of its shards are DEGRADED.
+	DegradedShards uint32 `protobuf:"varint,8,opt,name=degraded_shards,json=degradedShards,proto3" json:"degraded_shards,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *NamespaceStatus) Reset() {
 	*x = NamespaceStatus{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[4]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -691,7 +769,7 @@ func (x *NamespaceStatus) String() string {
 func (*NamespaceStatus) ProtoMessage() {}
 
 func (x *NamespaceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[4]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -704,7 +782,7 @@ func (x *NamespaceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamespaceStatus.ProtoReflect.Descriptor instead.
 func (*NamespaceStatus) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *NamespaceStatus) GetNamespace() *Namespace {
@@ -749,6 +827,20 @@ func (x *NamespaceStatus) GetSeverity() Finding_Severity {
 	return Finding_SEVERITY_UNSPECIFIED
 }
 
+func (x *NamespaceStatus) GetUnavailableShards() uint32 {
+	if x != nil {
+		return x.UnavailableShards
+	}
+	return 0
+}
+
+func (x *NamespaceStatus) GetDegradedShards() uint32 {
+	if x != nil {
+		return x.DegradedShards
+	}
+	return 0
+}
+
 // Rates since the previous poll, or else over the last 10 to 15 s. GetNamespaceFigures returns the underlying counters.
 type Rates struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -772,7 +864,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[5]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -784,7 +876,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[5]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -797,7 +889,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Rates) GetReadsPerS() float64 {
@@ -889,7 +981,7 @@ type Latency struct {
 
 func (x *Latency) Reset() {
 	*x = Latency{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[6]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -901,7 +993,7 @@ func (x *Latency) String() string {
 func (*Latency) ProtoMessage() {}
 
 func (x *Latency) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[6]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -914,7 +1006,7 @@ func (x *Latency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Latency.ProtoReflect.Descriptor instead.
 func (*Latency) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Latency) GetP50Ms() float64 {
@@ -961,7 +1053,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[7]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -973,7 +1065,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[7]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -986,7 +1078,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListEventsRequest) GetLimit() uint32 {
@@ -1055,7 +1147,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[8]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1067,7 +1159,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[8]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1080,7 +1172,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListEventsResponse) GetEvents() []*ClusterEvent {
@@ -1123,7 +1215,7 @@ type MissingNode struct {
 
 func (x *MissingNode) Reset() {
 	*x = MissingNode{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[9]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1135,7 +1227,7 @@ func (x *MissingNode) String() string {
 func (*MissingNode) ProtoMessage() {}
 
 func (x *MissingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[9]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1148,7 +1240,7 @@ func (x *MissingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
 func (*MissingNode) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *MissingNode) GetNode() uint32 {
@@ -1202,7 +1294,7 @@ type ClusterEvent struct {
 
 func (x *ClusterEvent) Reset() {
 	*x = ClusterEvent{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[10]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1214,7 +1306,7 @@ func (x *ClusterEvent) String() string {
 func (*ClusterEvent) ProtoMessage() {}
 
 func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[10]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1227,7 +1319,7 @@ func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterEvent.ProtoReflect.Descriptor instead.
 func (*ClusterEvent) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ClusterEvent) GetTimeMs() uint64 {
@@ -1352,7 +1444,7 @@ type ListSamplesRequest struct {
 
 func (x *ListSamplesRequest) Reset() {
 	*x = ListSamplesRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[11]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1364,7 +1456,7 @@ func (x *ListSamplesRequest) String() string {
 func (*ListSamplesRequest) ProtoMessage() {}
 
 func (x *ListSamplesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[11]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1377,7 +1469,7 @@ func (x *ListSamplesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSamplesRequest.ProtoReflect.Descriptor instead.
 func (*ListSamplesRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListSamplesRequest) GetNamespaces() []string {
@@ -1415,7 +1507,7 @@ type ListSamplesResponse struct {
 
 func (x *ListSamplesResponse) Reset() {
 	*x = ListSamplesResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[12]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1427,7 +1519,7 @@ func (x *ListSamplesResponse) String() string {
 func (*ListSamplesResponse) ProtoMessage() {}
 
 func (x *ListSamplesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[12]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1440,7 +1532,7 @@ func (x *ListSamplesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSamplesResponse.ProtoReflect.Descriptor instead.
 func (*ListSamplesResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListSamplesResponse) GetSamples() []*Sample {
@@ -1492,7 +1584,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[13]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1504,7 +1596,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[13]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1517,7 +1609,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Sample) GetTimeMs() uint64 {
@@ -1595,7 +1687,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[14]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1607,7 +1699,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[14]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1620,7 +1712,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *NodeSample) GetBusyPercent() uint32 {
@@ -1654,7 +1746,7 @@ type ListJobsRequest struct {
 
 func (x *ListJobsRequest) Reset() {
 	*x = ListJobsRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[15]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1666,7 +1758,7 @@ func (x *ListJobsRequest) String() string {
 func (*ListJobsRequest) ProtoMessage() {}
 
 func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[15]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1679,7 +1771,7 @@ func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsRequest.ProtoReflect.Descriptor instead.
 func (*ListJobsRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListJobsRequest) GetNamespace() string {
@@ -1700,7 +1792,7 @@ type ListJobsResponse struct {
 
 func (x *ListJobsResponse) Reset() {
 	*x = ListJobsResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[16]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1712,7 +1804,7 @@ func (x *ListJobsResponse) String() string {
 func (*ListJobsResponse) ProtoMessage() {}
 
 func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[16]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1725,7 +1817,7 @@ func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsResponse.ProtoReflect.Descriptor instead.
 func (*ListJobsResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListJobsResponse) GetJobs() []*Job {
@@ -1787,7 +1879,7 @@ type Job struct {
 
 func (x *Job) Reset() {
 	*x = Job{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[17]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1799,7 +1891,7 @@ func (x *Job) String() string {
 func (*Job) ProtoMessage() {}
 
 func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[17]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1812,7 +1904,7 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Job.ProtoReflect.Descriptor instead.
 func (*Job) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Job) GetNamespace() string {
@@ -1956,7 +2048,7 @@ type Worker struct {
 
 func (x *Worker) Reset() {
 	*x = Worker{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[18]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1968,7 +2060,7 @@ func (x *Worker) String() string {
 func (*Worker) ProtoMessage() {}
 
 func (x *Worker) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[18]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1981,7 +2073,7 @@ func (x *Worker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Worker.ProtoReflect.Descriptor instead.
 func (*Worker) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Worker) GetName() string {
@@ -2025,7 +2117,7 @@ type Sample_Size struct {
 
 func (x *Sample_Size) Reset() {
 	*x = Sample_Size{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[23]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2037,7 +2129,7 @@ func (x *Sample_Size) String() string {
 func (*Sample_Size) ProtoMessage() {}
 
 func (x *Sample_Size) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[23]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2050,7 +2142,7 @@ func (x *Sample_Size) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample_Size.ProtoReflect.Descriptor instead.
 func (*Sample_Size) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{13, 2}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{14, 2}
 }
 
 func (x *Sample_Size) GetBytes() uint64 {
@@ -2084,7 +2176,7 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"withShards\x12\x1f\n" +
 	"\vmap_version\x18\x02 \x01(\tR\n" +
 	"mapVersion\x12\x14\n" +
-	"\x05group\x18\x03 \x01(\x04R\x05group\"\xf9\x06\n" +
+	"\x05group\x18\x03 \x01(\x04R\x05group\"\xb8\a\n" +
 	"\x11GetStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -2104,7 +2196,8 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	" \x01(\tR\n" +
 	"mapVersion\x12+\n" +
 	"\x11placement_problem\x18\v \x01(\tR\x10placementProblem\x12-\n" +
-	"\x10placement_age_ms\x18\f \x01(\x04H\x00R\x0eplacementAgeMs\x88\x01\x01\x12'\n" +
+	"\x10placement_age_ms\x18\f \x01(\x04H\x00R\x0eplacementAgeMs\x88\x01\x01\x12=\n" +
+	"\favailability\x18\x12 \x01(\v2\x19.holdfast.v1.AvailabilityR\favailability\x12'\n" +
 	"\x05nodes\x18\r \x03(\v2\x11.holdfast.v1.NodeR\x05nodes\x120\n" +
 	"\tplacement\x18\x0e \x01(\v2\x12.holdfast.v1.ShardR\tplacement\x12C\n" +
 	"\x10placement_status\x18\x0f \x01(\v2\x18.holdfast.v1.ShardStatusR\x0fplacementStatus\x12'\n" +
@@ -2113,7 +2206,12 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\rReplicasEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x120\n" +
 	"\x05value\x18\x02 \x01(\v2\x1a.holdfast.v1.ReplicaStatusR\x05value:\x028\x01B\x13\n" +
-	"\x11_placement_age_ms\"\xda\x02\n" +
+	"\x11_placement_age_ms\"a\n" +
+	"\fAvailability\x12\x18\n" +
+	"\asummary\x18\x01 \x01(\tR\asummary\x12\x18\n" +
+	"\adetails\x18\x02 \x01(\tR\adetails\x12\x1d\n" +
+	"\n" +
+	"calls_fail\x18\x03 \x01(\bR\tcallsFail\"\xda\x02\n" +
 	"\aFinding\x129\n" +
 	"\bseverity\x18\x01 \x01(\x0e2\x1d.holdfast.v1.Finding.SeverityR\bseverity\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
@@ -2144,7 +2242,7 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\x11STATE_UNAVAILABLE\x10\x03B\a\n" +
 	"\x05_keysB\b\n" +
 	"\x06_bytesB\x10\n" +
-	"\x0e_changes_per_s\"\xca\x02\n" +
+	"\x0e_changes_per_s\"\xa2\x03\n" +
 	"\x0fNamespaceStatus\x124\n" +
 	"\tnamespace\x18\x01 \x01(\v2\x16.holdfast.v1.NamespaceR\tnamespace\x124\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x1e.holdfast.v1.ShardStatus.StateR\x05state\x12(\n" +
@@ -2152,7 +2250,9 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\bhot_keys\x18\x04 \x03(\v2\x13.holdfast.v1.HotKeyR\ahotKeys\x12%\n" +
 	"\fmirror_age_s\x18\x05 \x01(\x01H\x00R\n" +
 	"mirrorAgeS\x88\x01\x01\x129\n" +
-	"\bseverity\x18\x06 \x01(\x0e2\x1d.holdfast.v1.Finding.SeverityR\bseverityB\x0f\n" +
+	"\bseverity\x18\x06 \x01(\x0e2\x1d.holdfast.v1.Finding.SeverityR\bseverity\x12-\n" +
+	"\x12unavailable_shards\x18\a \x01(\rR\x11unavailableShards\x12'\n" +
+	"\x0fdegraded_shards\x18\b \x01(\rR\x0edegradedShardsB\x0f\n" +
 	"\r_mirror_age_s\"\xd4\x03\n" +
 	"\x05Rates\x12\x1e\n" +
 	"\vreads_per_s\x18\x01 \x01(\x01R\treadsPerS\x12 \n" +
@@ -2322,97 +2422,99 @@ func file_holdfast_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_holdfast_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_holdfast_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_holdfast_v1_cluster_proto_goTypes = []any{
 	(Finding_Severity)(0),       // 0: holdfast.v1.Finding.Severity
 	(ShardStatus_State)(0),      // 1: holdfast.v1.ShardStatus.State
 	(ClusterEvent_State)(0),     // 2: holdfast.v1.ClusterEvent.State
 	(*GetStatusRequest)(nil),    // 3: holdfast.v1.GetStatusRequest
 	(*GetStatusResponse)(nil),   // 4: holdfast.v1.GetStatusResponse
-	(*Finding)(nil),             // 5: holdfast.v1.Finding
-	(*ShardStatus)(nil),         // 6: holdfast.v1.ShardStatus
-	(*NamespaceStatus)(nil),     // 7: holdfast.v1.NamespaceStatus
-	(*Rates)(nil),               // 8: holdfast.v1.Rates
-	(*Latency)(nil),             // 9: holdfast.v1.Latency
-	(*ListEventsRequest)(nil),   // 10: holdfast.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),  // 11: holdfast.v1.ListEventsResponse
-	(*MissingNode)(nil),         // 12: holdfast.v1.MissingNode
-	(*ClusterEvent)(nil),        // 13: holdfast.v1.ClusterEvent
-	(*ListSamplesRequest)(nil),  // 14: holdfast.v1.ListSamplesRequest
-	(*ListSamplesResponse)(nil), // 15: holdfast.v1.ListSamplesResponse
-	(*Sample)(nil),              // 16: holdfast.v1.Sample
-	(*NodeSample)(nil),          // 17: holdfast.v1.NodeSample
-	(*ListJobsRequest)(nil),     // 18: holdfast.v1.ListJobsRequest
-	(*ListJobsResponse)(nil),    // 19: holdfast.v1.ListJobsResponse
-	(*Job)(nil),                 // 20: holdfast.v1.Job
-	(*Worker)(nil),              // 21: holdfast.v1.Worker
-	nil,                         // 22: holdfast.v1.GetStatusResponse.ReplicasEntry
-	nil,                         // 23: holdfast.v1.ListSamplesRequest.HomesEntry
-	nil,                         // 24: holdfast.v1.Sample.NodesEntry
-	nil,                         // 25: holdfast.v1.Sample.CountsEntry
-	(*Sample_Size)(nil),         // 26: holdfast.v1.Sample.Size
-	nil,                         // 27: holdfast.v1.Sample.SizesEntry
-	nil,                         // 28: holdfast.v1.Sample.HomesEntry
-	(*ShardMap)(nil),            // 29: holdfast.v1.ShardMap
-	(*Node)(nil),                // 30: holdfast.v1.Node
-	(*Shard)(nil),               // 31: holdfast.v1.Shard
-	(*Plan)(nil),                // 32: holdfast.v1.Plan
-	(*Namespace)(nil),           // 33: holdfast.v1.Namespace
-	(*HotKey)(nil),              // 34: holdfast.v1.HotKey
-	(*ReplicaStatus)(nil),       // 35: holdfast.v1.ReplicaStatus
-	(*NamespaceCounts)(nil),     // 36: holdfast.v1.NamespaceCounts
+	(*Availability)(nil),        // 5: holdfast.v1.Availability
+	(*Finding)(nil),             // 6: holdfast.v1.Finding
+	(*ShardStatus)(nil),         // 7: holdfast.v1.ShardStatus
+	(*NamespaceStatus)(nil),     // 8: holdfast.v1.NamespaceStatus
+	(*Rates)(nil),               // 9: holdfast.v1.Rates
+	(*Latency)(nil),             // 10: holdfast.v1.Latency
+	(*ListEventsRequest)(nil),   // 11: holdfast.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),  // 12: holdfast.v1.ListEventsResponse
+	(*MissingNode)(nil),         // 13: holdfast.v1.MissingNode
+	(*ClusterEvent)(nil),        // 14: holdfast.v1.ClusterEvent
+	(*ListSamplesRequest)(nil),  // 15: holdfast.v1.ListSamplesRequest
+	(*ListSamplesResponse)(nil), // 16: holdfast.v1.ListSamplesResponse
+	(*Sample)(nil),              // 17: holdfast.v1.Sample
+	(*NodeSample)(nil),          // 18: holdfast.v1.NodeSample
+	(*ListJobsRequest)(nil),     // 19: holdfast.v1.ListJobsRequest
+	(*ListJobsResponse)(nil),    // 20: holdfast.v1.ListJobsResponse
+	(*Job)(nil),                 // 21: holdfast.v1.Job
+	(*Worker)(nil),              // 22: holdfast.v1.Worker
+	nil,                         // 23: holdfast.v1.GetStatusResponse.ReplicasEntry
+	nil,                         // 24: holdfast.v1.ListSamplesRequest.HomesEntry
+	nil,                         // 25: holdfast.v1.Sample.NodesEntry
+	nil,                         // 26: holdfast.v1.Sample.CountsEntry
+	(*Sample_Size)(nil),         // 27: holdfast.v1.Sample.Size
+	nil,                         // 28: holdfast.v1.Sample.SizesEntry
+	nil,                         // 29: holdfast.v1.Sample.HomesEntry
+	(*ShardMap)(nil),            // 30: holdfast.v1.ShardMap
+	(*Node)(nil),                // 31: holdfast.v1.Node
+	(*Shard)(nil),               // 32: holdfast.v1.Shard
+	(*Plan)(nil),                // 33: holdfast.v1.Plan
+	(*Namespace)(nil),           // 34: holdfast.v1.Namespace
+	(*HotKey)(nil),              // 35: holdfast.v1.HotKey
+	(*ReplicaStatus)(nil),       // 36: holdfast.v1.ReplicaStatus
+	(*NamespaceCounts)(nil),     // 37: holdfast.v1.NamespaceCounts
 }
 var file_holdfast_v1_cluster_proto_depIdxs = []int32{
-	5,  // 0: holdfast.v1.GetStatusResponse.findings:type_name -> holdfast.v1.Finding
-	7,  // 1: holdfast.v1.GetStatusResponse.namespaces:type_name -> holdfast.v1.NamespaceStatus
-	8,  // 2: holdfast.v1.GetStatusResponse.rates:type_name -> holdfast.v1.Rates
-	6,  // 3: holdfast.v1.GetStatusResponse.shards:type_name -> holdfast.v1.ShardStatus
-	29, // 4: holdfast.v1.GetStatusResponse.map:type_name -> holdfast.v1.ShardMap
-	30, // 5: holdfast.v1.GetStatusResponse.nodes:type_name -> holdfast.v1.Node
-	31, // 6: holdfast.v1.GetStatusResponse.placement:type_name -> holdfast.v1.Shard
-	6,  // 7: holdfast.v1.GetStatusResponse.placement_status:type_name -> holdfast.v1.ShardStatus
-	32, // 8: holdfast.v1.GetStatusResponse.plans:type_name -> holdfast.v1.Plan
-	22, // 9: holdfast.v1.GetStatusResponse.replicas:type_name -> holdfast.v1.GetStatusResponse.ReplicasEntry
-	0,  // 10: holdfast.v1.Finding.severity:type_name -> holdfast.v1.Finding.Severity
-	1,  // 11: holdfast.v1.ShardStatus.state:type_name -> holdfast.v1.ShardStatus.State
-	33, // 12: holdfast.v1.NamespaceStatus.namespace:type_name -> holdfast.v1.Namespace
-	1,  // 13: holdfast.v1.NamespaceStatus.state:type_name -> holdfast.v1.ShardStatus.State
-	8,  // 14: holdfast.v1.NamespaceStatus.rates:type_name -> holdfast.v1.Rates
-	34, // 15: holdfast.v1.NamespaceStatus.hot_keys:type_name -> holdfast.v1.HotKey
-	0,  // 16: holdfast.v1.NamespaceStatus.severity:type_name -> holdfast.v1.Finding.Severity
-	9,  // 17: holdfast.v1.Rates.read_latency:type_name -> holdfast.v1.Latency
-	9,  // 18: holdfast.v1.Rates.write_latency:type_name -> holdfast.v1.Latency
-	13, // 19: holdfast.v1.ListEventsResponse.events:type_name -> holdfast.v1.ClusterEvent
-	12, // 20: holdfast.v1.ListEventsResponse.missing_nodes:type_name -> holdfast.v1.MissingNode
-	0,  // 21: holdfast.v1.ClusterEvent.severity:type_name -> holdfast.v1.Finding.Severity
-	2,  // 22: holdfast.v1.ClusterEvent.state:type_name -> holdfast.v1.ClusterEvent.State
-	23, // 23: holdfast.v1.ListSamplesRequest.homes:type_name -> holdfast.v1.ListSamplesRequest.HomesEntry
-	16, // 24: holdfast.v1.ListSamplesResponse.samples:type_name -> holdfast.v1.Sample
-	12, // 25: holdfast.v1.ListSamplesResponse.missing_nodes:type_name -> holdfast.v1.MissingNode
-	8,  // 26: holdfast.v1.Sample.rates:type_name -> holdfast.v1.Rates
-	24, // 27: holdfast.v1.Sample.nodes:type_name -> holdfast.v1.Sample.NodesEntry
-	25, // 28: holdfast.v1.Sample.counts:type_name -> holdfast.v1.Sample.CountsEntry
-	27, // 29: holdfast.v1.Sample.sizes:type_name -> holdfast.v1.Sample.SizesEntry
-	28, // 30: holdfast.v1.Sample.homes:type_name -> holdfast.v1.Sample.HomesEntry
-	20, // 31: holdfast.v1.ListJobsResponse.jobs:type_name -> holdfast.v1.Job
-	21, // 32: holdfast.v1.ListJobsResponse.workers:type_name -> holdfast.v1.Worker
-	35, // 33: holdfast.v1.GetStatusResponse.ReplicasEntry.value:type_name -> holdfast.v1.ReplicaStatus
-	17, // 34: holdfast.v1.Sample.NodesEntry.value:type_name -> holdfast.v1.NodeSample
-	36, // 35: holdfast.v1.Sample.CountsEntry.value:type_name -> holdfast.v1.NamespaceCounts
-	26, // 36: holdfast.v1.Sample.SizesEntry.value:type_name -> holdfast.v1.Sample.Size
-	3,  // 37: holdfast.v1.Cluster.GetStatus:input_type -> holdfast.v1.GetStatusRequest
-	18, // 38: holdfast.v1.Cluster.ListJobs:input_type -> holdfast.v1.ListJobsRequest
-	10, // 39: holdfast.v1.Cluster.ListEvents:input_type -> holdfast.v1.ListEventsRequest
-	14, // 40: holdfast.v1.Cluster.ListSamples:input_type -> holdfast.v1.ListSamplesRequest
-	4,  // 41: holdfast.v1.Cluster.GetStatus:output_type -> holdfast.v1.GetStatusResponse
-	19, // 42: holdfast.v1.Cluster.ListJobs:output_type -> holdfast.v1.ListJobsResponse
-	11, // 43: holdfast.v1.Cluster.ListEvents:output_type -> holdfast.v1.ListEventsResponse
-	15, // 44: holdfast.v1.Cluster.ListSamples:output_type -> holdfast.v1.ListSamplesResponse
-	41, // [41:45] is the sub-list for method output_type
-	37, // [37:41] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	6,  // 0: holdfast.v1.GetStatusResponse.findings:type_name -> holdfast.v1.Finding
+	8,  // 1: holdfast.v1.GetStatusResponse.namespaces:type_name -> holdfast.v1.NamespaceStatus
+	9,  // 2: holdfast.v1.GetStatusResponse.rates:type_name -> holdfast.v1.Rates
+	7,  // 3: holdfast.v1.GetStatusResponse.shards:type_name -> holdfast.v1.ShardStatus
+	30, // 4: holdfast.v1.GetStatusResponse.map:type_name -> holdfast.v1.ShardMap
+	5,  // 5: holdfast.v1.GetStatusResponse.availability:type_name -> holdfast.v1.Availability
+	31, // 6: holdfast.v1.GetStatusResponse.nodes:type_name -> holdfast.v1.Node
+	32, // 7: holdfast.v1.GetStatusResponse.placement:type_name -> holdfast.v1.Shard
+	7,  // 8: holdfast.v1.GetStatusResponse.placement_status:type_name -> holdfast.v1.ShardStatus
+	33, // 9: holdfast.v1.GetStatusResponse.plans:type_name -> holdfast.v1.Plan
+	23, // 10: holdfast.v1.GetStatusResponse.replicas:type_name -> holdfast.v1.GetStatusResponse.ReplicasEntry
+	0,  // 11: holdfast.v1.Finding.severity:type_name -> holdfast.v1.Finding.Severity
+	1,  // 12: holdfast.v1.ShardStatus.state:type_name -> holdfast.v1.ShardStatus.State
+	34, // 13: holdfast.v1.NamespaceStatus.namespace:type_name -> holdfast.v1.Namespace
+	1,  // 14: holdfast.v1.NamespaceStatus.state:type_name -> holdfast.v1.ShardStatus.State
+	9,  // 15: holdfast.v1.NamespaceStatus.rates:type_name -> holdfast.v1.Rates
+	35, // 16: holdfast.v1.NamespaceStatus.hot_keys:type_name -> holdfast.v1.HotKey
+	0,  // 17: holdfast.v1.NamespaceStatus.severity:type_name -> holdfast.v1.Finding.Severity
+	10, // 18: holdfast.v1.Rates.read_latency:type_name -> holdfast.v1.Latency
+	10, // 19: holdfast.v1.Rates.write_latency:type_name -> holdfast.v1.Latency
+	14, // 20: holdfast.v1.ListEventsResponse.events:type_name -> holdfast.v1.ClusterEvent
+	13, // 21: holdfast.v1.ListEventsResponse.missing_nodes:type_name -> holdfast.v1.MissingNode
+	0,  // 22: holdfast.v1.ClusterEvent.severity:type_name -> holdfast.v1.Finding.Severity
+	2,  // 23: holdfast.v1.ClusterEvent.state:type_name -> holdfast.v1.ClusterEvent.State
+	24, // 24: holdfast.v1.ListSamplesRequest.homes:type_name -> holdfast.v1.ListSamplesRequest.HomesEntry
+	17, // 25: holdfast.v1.ListSamplesResponse.samples:type_name -> holdfast.v1.Sample
+	13, // 26: holdfast.v1.ListSamplesResponse.missing_nodes:type_name -> holdfast.v1.MissingNode
+	9,  // 27: holdfast.v1.Sample.rates:type_name -> holdfast.v1.Rates
+	25, // 28: holdfast.v1.Sample.nodes:type_name -> holdfast.v1.Sample.NodesEntry
+	26, // 29: holdfast.v1.Sample.counts:type_name -> holdfast.v1.Sample.CountsEntry
+	28, // 30: holdfast.v1.Sample.sizes:type_name -> holdfast.v1.Sample.SizesEntry
+	29, // 31: holdfast.v1.Sample.homes:type_name -> holdfast.v1.Sample.HomesEntry
+	21, // 32: holdfast.v1.ListJobsResponse.jobs:type_name -> holdfast.v1.Job
+	22, // 33: holdfast.v1.ListJobsResponse.workers:type_name -> holdfast.v1.Worker
+	36, // 34: holdfast.v1.GetStatusResponse.ReplicasEntry.value:type_name -> holdfast.v1.ReplicaStatus
+	18, // 35: holdfast.v1.Sample.NodesEntry.value:type_name -> holdfast.v1.NodeSample
+	37, // 36: holdfast.v1.Sample.CountsEntry.value:type_name -> holdfast.v1.NamespaceCounts
+	27, // 37: holdfast.v1.Sample.SizesEntry.value:type_name -> holdfast.v1.Sample.Size
+	3,  // 38: holdfast.v1.Cluster.GetStatus:input_type -> holdfast.v1.GetStatusRequest
+	19, // 39: holdfast.v1.Cluster.ListJobs:input_type -> holdfast.v1.ListJobsRequest
+	11, // 40: holdfast.v1.Cluster.ListEvents:input_type -> holdfast.v1.ListEventsRequest
+	15, // 41: holdfast.v1.Cluster.ListSamples:input_type -> holdfast.v1.ListSamplesRequest
+	4,  // 42: holdfast.v1.Cluster.GetStatus:output_type -> holdfast.v1.GetStatusResponse
+	20, // 43: holdfast.v1.Cluster.ListJobs:output_type -> holdfast.v1.ListJobsResponse
+	12, // 44: holdfast.v1.Cluster.ListEvents:output_type -> holdfast.v1.ListEventsResponse
+	16, // 45: holdfast.v1.Cluster.ListSamples:output_type -> holdfast.v1.ListSamplesResponse
+	42, // [42:46] is the sub-list for method output_type
+	38, // [38:42] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_cluster_proto_init() }
@@ -2424,18 +2526,18 @@ func file_holdfast_v1_cluster_proto_init() {
 	file_holdfast_v1_placement_proto_init()
 	file_holdfast_v1_types_proto_init()
 	file_holdfast_v1_cluster_proto_msgTypes[1].OneofWrappers = []any{}
-	file_holdfast_v1_cluster_proto_msgTypes[3].OneofWrappers = []any{}
 	file_holdfast_v1_cluster_proto_msgTypes[4].OneofWrappers = []any{}
 	file_holdfast_v1_cluster_proto_msgTypes[5].OneofWrappers = []any{}
-	file_holdfast_v1_cluster_proto_msgTypes[13].OneofWrappers = []any{}
-	file_holdfast_v1_cluster_proto_msgTypes[17].OneofWrappers = []any{}
+	file_holdfast_v1_cluster_proto_msgTypes[6].OneofWrappers = []any{}
+	file_holdfast_v1_cluster_proto_msgTypes[14].OneofWrappers = []any{}
+	file_holdfast_v1_cluster_proto_msgTypes[18].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_cluster_proto_rawDesc), len(file_holdfast_v1_cluster_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   26,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -94,7 +94,11 @@ type ListSlowOperationsResponse struct {
 	// The duration in ms from which the answering node considers an operation slow. 0 if it records none.
 	ThresholdMs uint32 `protobuf:"varint,2,opt,name=threshold_ms,json=thresholdMs,proto3" json:"threshold_ms,omitempty"`
 	// The nodes whose operations are missing from the list.
-	SilentNodes   []*ListSlowOperationsResponse_SilentNode `protobuf:"bytes,3,rep,name=silent_nodes,json=silentNodes,proto3" json:"silent_nodes,omitempty"`
+	SilentNodes []*ListSlowOperationsResponse_SilentNode `protobuf:"bytes,3,rep,name=silent_nodes,json=silentNodes,proto3" json:"silent_nodes,omitempty"`
+	// How many older operations the nodes keep that were omitted because of `limit`.
+	Omitted uint32 `protobuf:"varint,4,opt,name=omitted,proto3" json:"omitted,omitempty"`
+	// The slowest of the listed and the omitted operations. Absent if there is none.
+	Slowest       *SlowOperation `protobuf:"bytes,5,opt,name=slowest,proto3" json:"slowest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -146,6 +150,20 @@ func (x *ListSlowOperationsResponse) GetThresholdMs() uint32 {
 func (x *ListSlowOperationsResponse) GetSilentNodes() []*ListSlowOperationsResponse_SilentNode {
 	if x != nil {
 		return x.SilentNodes
+	}
+	return nil
+}
+
+func (x *ListSlowOperationsResponse) GetOmitted() uint32 {
+	if x != nil {
+		return x.Omitted
+	}
+	return 0
+}
+
+func (x *ListSlowOperationsResponse) GetSlowest() *SlowOperation {
+	if x != nil {
+		return x.Slowest
 	}
 	return nil
 }
@@ -427,13 +445,15 @@ const file_holdfast_v1_tracing_proto_rawDesc = "" +
 	"\x19ListSlowOperationsRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\rR\x04node\x12\x14\n" +
-	"\x05limit\x18\x03 \x01(\rR\x05limit\"\x8e\x02\n" +
+	"\x05limit\x18\x03 \x01(\rR\x05limit\"\xde\x02\n" +
 	"\x1aListSlowOperationsResponse\x12:\n" +
 	"\n" +
 	"operations\x18\x01 \x03(\v2\x1a.holdfast.v1.SlowOperationR\n" +
 	"operations\x12!\n" +
 	"\fthreshold_ms\x18\x02 \x01(\rR\vthresholdMs\x12U\n" +
-	"\fsilent_nodes\x18\x03 \x03(\v22.holdfast.v1.ListSlowOperationsResponse.SilentNodeR\vsilentNodes\x1a:\n" +
+	"\fsilent_nodes\x18\x03 \x03(\v22.holdfast.v1.ListSlowOperationsResponse.SilentNodeR\vsilentNodes\x12\x18\n" +
+	"\aomitted\x18\x04 \x01(\rR\aomitted\x124\n" +
+	"\aslowest\x18\x05 \x01(\v2\x1a.holdfast.v1.SlowOperationR\aslowest\x1a:\n" +
 	"\n" +
 	"SilentNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x12\x18\n" +
@@ -486,15 +506,16 @@ var file_holdfast_v1_tracing_proto_goTypes = []any{
 var file_holdfast_v1_tracing_proto_depIdxs = []int32{
 	2, // 0: holdfast.v1.ListSlowOperationsResponse.operations:type_name -> holdfast.v1.SlowOperation
 	3, // 1: holdfast.v1.ListSlowOperationsResponse.silent_nodes:type_name -> holdfast.v1.ListSlowOperationsResponse.SilentNode
-	5, // 2: holdfast.v1.SlowOperation.level:type_name -> holdfast.v1.Level
-	4, // 3: holdfast.v1.SlowOperation.parts:type_name -> holdfast.v1.SlowOperation.Part
-	0, // 4: holdfast.v1.Tracing.ListSlowOperations:input_type -> holdfast.v1.ListSlowOperationsRequest
-	1, // 5: holdfast.v1.Tracing.ListSlowOperations:output_type -> holdfast.v1.ListSlowOperationsResponse
-	5, // [5:6] is the sub-list for method output_type
-	4, // [4:5] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	2, // 2: holdfast.v1.ListSlowOperationsResponse.slowest:type_name -> holdfast.v1.SlowOperation
+	5, // 3: holdfast.v1.SlowOperation.level:type_name -> holdfast.v1.Level
+	4, // 4: holdfast.v1.SlowOperation.parts:type_name -> holdfast.v1.SlowOperation.Part
+	0, // 5: holdfast.v1.Tracing.ListSlowOperations:input_type -> holdfast.v1.ListSlowOperationsRequest
+	1, // 6: holdfast.v1.Tracing.ListSlowOperations:output_type -> holdfast.v1.ListSlowOperationsResponse
+	6, // [6:7] is the sub-list for method output_type
+	5, // [5:6] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_tracing_proto_init() }

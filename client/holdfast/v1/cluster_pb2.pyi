@@ -87,6 +87,7 @@ class GetStatusResponse(_message.Message):
     MAP_VERSION_FIELD_NUMBER: _builtins.int
     PLACEMENT_PROBLEM_FIELD_NUMBER: _builtins.int
     PLACEMENT_AGE_MS_FIELD_NUMBER: _builtins.int
+    AVAILABILITY_FIELD_NUMBER: _builtins.int
     NODES_FIELD_NUMBER: _builtins.int
     PLACEMENT_FIELD_NUMBER: _builtins.int
     PLACEMENT_STATUS_FIELD_NUMBER: _builtins.int
@@ -135,6 +136,10 @@ class GetStatusResponse(_message.Message):
         """The shards of `namespaces`, without their leaders."""
 
     @_builtins.property
+    def availability(self) -> Global___Availability:
+        """What clients can still do with `namespaces`. Absent if there is no outage."""
+
+    @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[_placement_pb2.Node]:
         """The following fields need the MONITOR permission.
 
@@ -170,21 +175,52 @@ class GetStatusResponse(_message.Message):
         map_version: _builtins.str = ...,
         placement_problem: _builtins.str = ...,
         placement_age_ms: _builtins.int | None = ...,
+        availability: Global___Availability | None = ...,
         nodes: _abc.Iterable[_placement_pb2.Node] | None = ...,
         placement: _types_pb2.Shard | None = ...,
         placement_status: Global___ShardStatus | None = ...,
         plans: _abc.Iterable[_placement_pb2.Plan] | None = ...,
         replicas: _abc.Mapping[_builtins.int, _placement_pb2.ReplicaStatus] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_placement_age_ms", b"_placement_age_ms", "map", b"map", "placement", b"placement", "placement_age_ms", b"placement_age_ms", "placement_status", b"placement_status", "rates", b"rates"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_placement_age_ms", b"_placement_age_ms", "availability", b"availability", "map", b"map", "placement", b"placement", "placement_age_ms", b"placement_age_ms", "placement_status", b"placement_status", "rates", b"rates"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_placement_age_ms", b"_placement_age_ms", "cluster_id", b"cluster_id", "findings", b"findings", "gathered_ms", b"gathered_ms", "map", b"map", "map_version", b"map_version", "namespaces", b"namespaces", "node", b"node", "nodes", b"nodes", "placement", b"placement", "placement_age_ms", b"placement_age_ms", "placement_problem", b"placement_problem", "placement_status", b"placement_status", "plans", b"plans", "rates", b"rates", "refresh_ms", b"refresh_ms", "replicas", b"replicas", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_placement_age_ms", b"_placement_age_ms", "availability", b"availability", "cluster_id", b"cluster_id", "findings", b"findings", "gathered_ms", b"gathered_ms", "map", b"map", "map_version", b"map_version", "namespaces", b"namespaces", "node", b"node", "nodes", b"nodes", "placement", b"placement", "placement_age_ms", b"placement_age_ms", "placement_problem", b"placement_problem", "placement_status", b"placement_status", "plans", b"plans", "rates", b"rates", "refresh_ms", b"refresh_ms", "replicas", b"replicas", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__placement_age_ms: _TypeAlias = _typing.Literal["placement_age_ms"]  # noqa: Y015
     _WhichOneofArgType__placement_age_ms: _TypeAlias = _typing.Literal["_placement_age_ms", b"_placement_age_ms"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__placement_age_ms) -> _WhichOneofReturnType__placement_age_ms | None: ...
 
 Global___GetStatusResponse: _TypeAlias = GetStatusResponse  # noqa: Y015
+
+@_typing.final
+class Availability(_message.Message):
+    """What clients can still do in an outage, as far as the answering node sees. A namespace's own limits are no outage."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SUMMARY_FIELD_NUMBER: _builtins.int
+    DETAILS_FIELD_NUMBER: _builtins.int
+    CALLS_FAIL_FIELD_NUMBER: _builtins.int
+    summary: _builtins.str
+    """One human-readable sentence, such as "Clients can only read data that may be old." """
+    details: _builtins.str
+    """Further sentences: how many shards are affected, and which writes and read levels work in them. May be empty."""
+    calls_fail: _builtins.bool
+    """True if reads or writes of keys fail, or may fail."""
+    def __init__(
+        self,
+        *,
+        summary: _builtins.str = ...,
+        details: _builtins.str = ...,
+        calls_fail: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls_fail", b"calls_fail", "details", b"details", "summary", b"summary"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Availability: _TypeAlias = Availability  # noqa: Y015
 
 @_typing.final
 class Finding(_message.Message):
@@ -353,6 +389,8 @@ class NamespaceStatus(_message.Message):
     HOT_KEYS_FIELD_NUMBER: _builtins.int
     MIRROR_AGE_S_FIELD_NUMBER: _builtins.int
     SEVERITY_FIELD_NUMBER: _builtins.int
+    UNAVAILABLE_SHARDS_FIELD_NUMBER: _builtins.int
+    DEGRADED_SHARDS_FIELD_NUMBER: _builtins.int
     state: Global___ShardStatus.State.ValueType
     """The worst state of its shards."""
     mirror_age_s: _builtins.float
@@ -363,6 +401,10 @@ class NamespaceStatus(_message.Message):
     """The severity of the worst finding about this namespace that the caller may see, even if that finding was omitted
     from the list. UNSPECIFIED if there is none.
     """
+    unavailable_shards: _builtins.int
+    """How many of its shards are UNAVAILABLE."""
+    degraded_shards: _builtins.int
+    """How many of its shards are DEGRADED."""
     @_builtins.property
     def namespace(self) -> _placement_pb2.Namespace:
         """The namespace with its size and consumers, as in ListNamespaces. Consumers have statistics only if all shards have
@@ -375,7 +417,9 @@ class NamespaceStatus(_message.Message):
 
     @_builtins.property
     def hot_keys(self) -> _containers.RepeatedCompositeFieldContainer[_placement_pb2.HotKey]:
-        """The 10 busiest keys at most, busiest first, summed over all nodes."""
+        """The 10 busiest keys at most, busiest first, summed over all nodes. The keys of a shard that the caller may not read
+        are summed in one entry.
+        """
 
     def __init__(
         self,
@@ -386,10 +430,12 @@ class NamespaceStatus(_message.Message):
         hot_keys: _abc.Iterable[_placement_pb2.HotKey] | None = ...,
         mirror_age_s: _builtins.float | None = ...,
         severity: Global___Finding.Severity.ValueType = ...,
+        unavailable_shards: _builtins.int = ...,
+        degraded_shards: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_mirror_age_s", b"_mirror_age_s", "mirror_age_s", b"mirror_age_s", "namespace", b"namespace", "rates", b"rates"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_mirror_age_s", b"_mirror_age_s", "hot_keys", b"hot_keys", "mirror_age_s", b"mirror_age_s", "namespace", b"namespace", "rates", b"rates", "severity", b"severity", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_mirror_age_s", b"_mirror_age_s", "degraded_shards", b"degraded_shards", "hot_keys", b"hot_keys", "mirror_age_s", b"mirror_age_s", "namespace", b"namespace", "rates", b"rates", "severity", b"severity", "state", b"state", "unavailable_shards", b"unavailable_shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__mirror_age_s: _TypeAlias = _typing.Literal["mirror_age_s"]  # noqa: Y015
     _WhichOneofArgType__mirror_age_s: _TypeAlias = _typing.Literal["_mirror_age_s", b"_mirror_age_s"]  # noqa: Y015

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from holdfast.v1 import types_pb2 as holdfast_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19holdfast/v1/tracing.proto\x12\x0bholdfast.v1\x1a\x17holdfast/v1/types.proto\"K\n\x19ListSlowOperationsRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04node\x18\x02 \x01(\r\x12\r\n\x05limit\x18\x03 \x01(\r\"\xd9\x01\n\x1aListSlowOperationsResponse\x12.\n\noperations\x18\x01 \x03(\x0b\x32\x1a.holdfast.v1.SlowOperation\x12\x14\n\x0cthreshold_ms\x18\x02 \x01(\r\x12H\n\x0csilent_nodes\x18\x03 \x03(\x0b\x32\x32.holdfast.v1.ListSlowOperationsResponse.SilentNode\x1a+\n\nSilentNode\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\x0f\n\x07problem\x18\x02 \x01(\t\"\xc8\x02\n\rSlowOperation\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\x10\n\x08\x62\x65gan_ms\x18\x02 \x01(\x04\x12\x13\n\x0b\x64uration_us\x18\x03 \x01(\r\x12\x11\n\tnamespace\x18\x04 \x01(\t\x12\r\n\x05group\x18\x05 \x01(\x04\x12\x0c\n\x04kind\x18\x06 \x01(\t\x12\r\n\x05\x63ount\x18\x07 \x01(\r\x12!\n\x05level\x18\x08 \x01(\x0e\x32\x12.holdfast.v1.Level\x12\r\n\x05\x65rror\x18\t \x01(\t\x12.\n\x05parts\x18\n \x03(\x0b\x32\x1f.holdfast.v1.SlowOperation.Part\x12\x0e\n\x06\x61\x64vice\x18\x0b \x01(\t\x12\x10\n\x08trace_id\x18\x0c \x01(\t\x12\x14\n\x0c\x66orwarded_to\x18\r \x01(\r\x1a)\n\x04Part\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0b\x64uration_us\x18\x02 \x01(\r2p\n\x07Tracing\x12\x65\n\x12ListSlowOperations\x12&.holdfast.v1.ListSlowOperationsRequest\x1a\'.holdfast.v1.ListSlowOperationsResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19holdfast/v1/tracing.proto\x12\x0bholdfast.v1\x1a\x17holdfast/v1/types.proto\"K\n\x19ListSlowOperationsRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0c\n\x04node\x18\x02 \x01(\r\x12\r\n\x05limit\x18\x03 \x01(\r\"\x97\x02\n\x1aListSlowOperationsResponse\x12.\n\noperations\x18\x01 \x03(\x0b\x32\x1a.holdfast.v1.SlowOperation\x12\x14\n\x0cthreshold_ms\x18\x02 \x01(\r\x12H\n\x0csilent_nodes\x18\x03 \x03(\x0b\x32\x32.holdfast.v1.ListSlowOperationsResponse.SilentNode\x12\x0f\n\x07omitted\x18\x04 \x01(\r\x12+\n\x07slowest\x18\x05 \x01(\x0b\x32\x1a.holdfast.v1.SlowOperation\x1a+\n\nSilentNode\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\x0f\n\x07problem\x18\x02 \x01(\t\"\xc8\x02\n\rSlowOperation\x12\x0c\n\x04node\x18\x01 \x01(\r\x12\x10\n\x08\x62\x65gan_ms\x18\x02 \x01(\x04\x12\x13\n\x0b\x64uration_us\x18\x03 \x01(\r\x12\x11\n\tnamespace\x18\x04 \x01(\t\x12\r\n\x05group\x18\x05 \x01(\x04\x12\x0c\n\x04kind\x18\x06 \x01(\t\x12\r\n\x05\x63ount\x18\x07 \x01(\r\x12!\n\x05level\x18\x08 \x01(\x0e\x32\x12.holdfast.v1.Level\x12\r\n\x05\x65rror\x18\t \x01(\t\x12.\n\x05parts\x18\n \x03(\x0b\x32\x1f.holdfast.v1.SlowOperation.Part\x12\x0e\n\x06\x61\x64vice\x18\x0b \x01(\t\x12\x10\n\x08trace_id\x18\x0c \x01(\t\x12\x14\n\x0c\x66orwarded_to\x18\r \x01(\r\x1a)\n\x04Part\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0b\x64uration_us\x18\x02 \x01(\r2p\n\x07Tracing\x12\x65\n\x12ListSlowOperations\x12&.holdfast.v1.ListSlowOperationsRequest\x1a\'.holdfast.v1.ListSlowOperationsResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,13 +36,13 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LISTSLOWOPERATIONSREQUEST']._serialized_start=67
   _globals['_LISTSLOWOPERATIONSREQUEST']._serialized_end=142
   _globals['_LISTSLOWOPERATIONSRESPONSE']._serialized_start=145
-  _globals['_LISTSLOWOPERATIONSRESPONSE']._serialized_end=362
-  _globals['_LISTSLOWOPERATIONSRESPONSE_SILENTNODE']._serialized_start=319
-  _globals['_LISTSLOWOPERATIONSRESPONSE_SILENTNODE']._serialized_end=362
-  _globals['_SLOWOPERATION']._serialized_start=365
-  _globals['_SLOWOPERATION']._serialized_end=693
-  _globals['_SLOWOPERATION_PART']._serialized_start=652
-  _globals['_SLOWOPERATION_PART']._serialized_end=693
-  _globals['_TRACING']._serialized_start=695
-  _globals['_TRACING']._serialized_end=807
+  _globals['_LISTSLOWOPERATIONSRESPONSE']._serialized_end=424
+  _globals['_LISTSLOWOPERATIONSRESPONSE_SILENTNODE']._serialized_start=381
+  _globals['_LISTSLOWOPERATIONSRESPONSE_SILENTNODE']._serialized_end=424
+  _globals['_SLOWOPERATION']._serialized_start=427
+  _globals['_SLOWOPERATION']._serialized_end=755
+  _globals['_SLOWOPERATION_PART']._serialized_start=714
+  _globals['_SLOWOPERATION_PART']._serialized_end=755
+  _globals['_TRACING']._serialized_start=757
+  _globals['_TRACING']._serialized_end=869
 # @@protoc_insertion_point(module_scope)

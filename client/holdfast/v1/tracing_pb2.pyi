@@ -75,8 +75,12 @@ class ListSlowOperationsResponse(_message.Message):
     OPERATIONS_FIELD_NUMBER: _builtins.int
     THRESHOLD_MS_FIELD_NUMBER: _builtins.int
     SILENT_NODES_FIELD_NUMBER: _builtins.int
+    OMITTED_FIELD_NUMBER: _builtins.int
+    SLOWEST_FIELD_NUMBER: _builtins.int
     threshold_ms: _builtins.int
     """The duration in ms from which the answering node considers an operation slow. 0 if it records none."""
+    omitted: _builtins.int
+    """How many older operations the nodes keep that were omitted because of `limit`."""
     @_builtins.property
     def operations(self) -> _containers.RepeatedCompositeFieldContainer[Global___SlowOperation]:
         """The operations, newest first. Each node keeps at most 256 in memory, and only the 4 slowest per namespace and
@@ -87,16 +91,22 @@ class ListSlowOperationsResponse(_message.Message):
     def silent_nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___ListSlowOperationsResponse.SilentNode]:
         """The nodes whose operations are missing from the list."""
 
+    @_builtins.property
+    def slowest(self) -> Global___SlowOperation:
+        """The slowest of the listed and the omitted operations. Absent if there is none."""
+
     def __init__(
         self,
         *,
         operations: _abc.Iterable[Global___SlowOperation] | None = ...,
         threshold_ms: _builtins.int = ...,
         silent_nodes: _abc.Iterable[Global___ListSlowOperationsResponse.SilentNode] | None = ...,
+        omitted: _builtins.int = ...,
+        slowest: Global___SlowOperation | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["slowest", b"slowest"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["operations", b"operations", "silent_nodes", b"silent_nodes", "threshold_ms", b"threshold_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["omitted", b"omitted", "operations", b"operations", "silent_nodes", b"silent_nodes", "slowest", b"slowest", "threshold_ms", b"threshold_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

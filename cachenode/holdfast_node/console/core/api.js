@@ -41,6 +41,11 @@ export const refused = (code, message) => new ApiError(code, message, { outcome:
 
 const unreachable = () => new ApiError("unreachable", `The node at ${location.host} does not answer.`);
 
+function unreachableByProxy(status) {
+  const message = `The proxy at ${location.host} gets no answer from a node (HTTP status ${status}).`;
+  return Object.assign(new ApiError("unreachable", message), { isFromProxy: true });
+}
+
 async function errorOf(response) {
   const type = response.headers.get("Content-Type") ?? "";
   const body = type.startsWith("application/json") ? await response.json() : null;
@@ -49,7 +54,7 @@ async function errorOf(response) {
     return new ApiError(body.code, body.message || body.code, detail);
   }
   // A proxy has answered in place of the node, or the node does not serve JSON and says why.
-  if (response.status >= 502) return unreachable();
+  if (response.status >= 502) return unreachableByProxy(response.status);
   const why = type.startsWith("text/plain") ? `: ${(await response.text()).trim()}` : ".";
   return new ApiError("unknown", `${location.host} answered with HTTP status ${response.status}${why}`);
 }

@@ -1,7 +1,8 @@
 // Hooks that keep data fresh. They make no calls while the tab is hidden or the login is shown.
 //
 // Each returns a query, `{data, error, at, isOld, refresh}`. `data` is undefined until the first answer, and
-// stays when later calls fail: then `isOld` is true. `at` is the time of the answer, by the cluster's clock.
+// stays when later calls fail. Then `isOld` is true, as it is after a long pause until the next answer. `at` is the
+// time of the answer, by the cluster's clock.
 import { call } from "./api.js";
 import { now } from "./clock.js";
 import { useLayoutEffect, useMemo, useRef, useState } from "./html.js";
@@ -11,6 +12,8 @@ import { Store, useStore } from "./store.js";
 const POLL_MS = 2000;
 const RETRY_MS = 2000;
 const RETRY_MAX_MS = 10_000;
+// An answer whose successor is overdue by this much is old, as after a hidden tab or a laptop's sleep.
+const OVERDUE_MS = 10_000;
 const HISTORY_MS = 5 * 60_000;
 const SAMPLES_POLL_MS = 2 * 60_000;
 // After these errors the earlier answer is no longer true, or no longer the caller's to see.
@@ -53,12 +56,15 @@ export function usePoll(load, inputs, { everyMs = POLL_MS, enabled = true } = {}
     }
   };
 
+  const isOverdue = ({ at }) => latest.current.everyMs > 0 && now() - at > latest.current.everyMs + OVERDUE_MS;
+
   // A plain effect runs a frame later. Until then the old timer could store an answer for the new inputs as the old ones'.
   useLayoutEffect(() => {
     if (!isActive) return undefined;
     const controller = new AbortController();
     let timer;
     const poll = async () => {
+      setState((old) => (isOverdue(old) ? { ...old, isOverdue: true } : old));
       const pauseMs = await loadOnce(controller.signal);
       if (pauseMs > 0 && !controller.signal.aborted) timer = setTimeout(poll, pauseMs);
     };
@@ -69,9 +75,10 @@ export function usePoll(load, inputs, { everyMs = POLL_MS, enabled = true } = {}
     };
   }, [key, isActive, everyMs > 0, refreshes]);
 
-  const { data, error, at } = enabled && state.key === key ? state : {};
+  const current = enabled && state.key === key ? state : {};
+  const { data, error, at } = current;
   const refresh = () => setRefreshes((count) => count + 1);
-  return { data, error, at, isOld: Boolean(error) && data !== undefined, refresh };
+  return { data, error, at, isOld: Boolean(error || current.isOverdue) && data !== undefined, refresh };
 }
 
 /** Polls one method. Options: those of usePoll, and `timeoutMs`. */

@@ -30,7 +30,7 @@ export const ratesOf = ({ rates }) => ({
 export function usePolledStatus() {
   const query = usePoll(load, [], { everyMs: status.value.data?.refreshMs ?? 1000 });
   const history = useHistory(query, ratesOf);
-  useLayoutEffect(() => status.set({ ...query, history }), [query.data, query.error]);
+  useLayoutEffect(() => status.set({ ...query, history }), [query.data, query.error, query.isOld]);
   useLayoutEffect(() => details.subscribe(() => details.value && query.refresh()), []);
   // The next user must not see what this one could.
   useLayoutEffect(() => () => status.set({}), []);

@@ -12,6 +12,7 @@ import {
   href,
   html,
   Icon,
+  Message,
   Notice,
   Page,
   Sentence,
@@ -71,34 +72,61 @@ function Session({ who }) {
 }
 
 /** Who answers, and whether it still does. */
-function Place({ status: { data, error }, who }) {
+function Place({ status: { data, isOld }, who }) {
   if (!data) return html`<span class="place" />`;
   return html`<span class="place muted">
     <span class="place-cluster"><${Text} value=${data.clusterId} max=${40} /> · node ${format.count(data.node)}</span>
     ${who?.user && html`<span class="place-user"><${Icon} name="users" /> <${Text} value=${who.user} max=${40} /></span>`}
-    <span class="live tone-${error ? "bad" : "ok"}">${error ? "Reconnecting" : "Live"}</span>
+    <span class="live tone-${isOld ? "bad" : "ok"}">${isOld ? "Reconnecting" : "Live"}</span>
   </span>`;
 }
 
-function Trouble({ status: { data, error } }) {
-  if (error?.code === "unreachable") {
-    const others = (data?.nodes ?? []).filter((node) => node.id !== data.node && node.state === "STATE_UP");
-    const link = ({ address }) => html`<a href="${location.protocol}//${address}/${location.hash}">${address}</a>`;
-    return html`<${Notice} tone="bad" title=${error.message}>
-      <p class="row">The console keeps trying.${others.length > 0 && [" Other nodes:", others.slice(0, 5).map(link)]}</p>
-    <//>`;
-  }
-  if (error)
-    return html`<${Notice} tone="bad" title="The state of the cluster is not known"><${Sentence} value=${error.message} /><//>`;
-  const critical = (data?.findings ?? []).filter((finding) => finding.severity === "SEVERITY_CRITICAL");
-  if (critical.length === 0 || route.value.page === "overview") return null;
+function Unreachable({ status: { data, error } }) {
+  // Whoever uses a proxy can hardly reach the nodes, and the proxy tries the others itself.
+  const nodes = error.isFromProxy ? [] : (data?.nodes ?? []);
+  const others = nodes.filter((node) => node.id !== data.node && node.state === "STATE_UP");
+  const link = ({ address }) => html`<a href="${location.protocol}//${address}/${location.hash}">${address}</a>`;
+  return html`<${Notice} tone="bad" title=${error.message}>
+    <p>What clients can do is not known. The console keeps trying.</p>
+    ${others.length > 0 && html`<p class="row">Other nodes:${others.slice(0, 5).map(link)}</p>`}
+  <//>`;
+}
+
+const whatToDo = () => html` <a class="nowrap" href=${href("overview")}>What to do</a>`;
+
+/** What clients can still do, in the node's words. The overview has the details and the remedies. */
+function Availability({ availability: { summary, details, callsFail }, isOverview }) {
+  return html`<div class="availability">
+    <${Notice} tone=${callsFail ? "bad" : "warn"} title=${summary}>
+      ${isOverview ? details && html`<p><${Message} value=${details} /></p>` : whatToDo()}
+    <//>
+  </div>`;
+}
+
+function CriticalFindings({ findings = [] }) {
+  const critical = findings.filter((finding) => finding.severity === "SEVERITY_CRITICAL");
+  if (critical.length === 0) return null;
   const more = countOf(critical) - 1;
   return html`<${Notice} tone="bad">
     <${Sentence} value=${critical[0].text}>
-      ${more > 0 && ` And ${format.plural(more, "more critical problem")}.`}
-      ${" "}<a class="nowrap" href=${href("overview")}>What to do</a>
+      ${more > 0 && ` And ${format.plural(more, "more critical problem")}.`}${" "}${whatToDo()}
     <//>
   <//>`;
+}
+
+/** The first words of every page while something is wrong. */
+function Trouble({ status }) {
+  const { data, error, isOld } = status;
+  if (error?.code === "unreachable") return html`<${Unreachable} status=${status} />`;
+  if (error)
+    return html`<${Notice} tone="bad" title="The state of the cluster is not known"><${Sentence} value=${error.message} /><//>`;
+  if (!data || isOld) return null;
+  const { availability, findings } = data;
+  const isOverview = route.value.page === "overview";
+  return html`
+    ${availability && html`<${Availability} availability=${availability} isOverview=${isOverview} />`}
+    ${!isOverview && !availability?.callsFail && html`<${CriticalFindings} findings=${findings} />`}
+  `;
 }
 
 /** Another cluster may take over the address. Charts, the shard map, open dialogs and the unlock are not for it. */

@@ -2,6 +2,7 @@
 import { Card, Empty, Field, format, html, Loaded, Notice, Page, Stat, setParams, Table, useStatus } from "../kit.js";
 import { figure, Gauge, namespaceLink, UNKNOWN } from "./cluster/cells.js";
 import { OneNamespace } from "./cluster/namespace.js";
+import { PlacementProblem, scopeRemark } from "./cluster/sections.js";
 import {
   capacityOf,
   fullAt,
@@ -57,12 +58,14 @@ function Summary({ namespaces, total }) {
   <//>`;
 }
 
-function list({ namespaces = [], rates }, filter) {
+function list(status, filter) {
+  const { namespaces = [], rates } = status;
   const rows = namespaces.filter((row) => nameOf(row).includes(filter.trim().toLowerCase()));
   const empty = namespaces.length
     ? html`<${Empty} icon="search" title="No namespace has this in its name" />`
     : html`<${Empty} icon="lock" title="You have no permission on any namespace" />`;
   return html`
+    <${PlacementProblem} status=${status} what="Namespaces and their settings" isLocalCopy />
     ${rows.some((row) => row.rates?.isPartial) && html`<${Notice} tone="warn">A node has reported no statistics, so the rates are incomplete.<//>`}
     ${rates && !filter && html`<${Summary} namespaces=${namespaces} total=${rates} />`}
     <${Card} flush><${Table} label="Namespaces" columns=${COLUMNS} rows=${rows} rowKey=${nameOf} empty=${empty} /><//>
@@ -77,8 +80,10 @@ function list({ namespaces = [], rates }, filter) {
 function AllNamespaces({ filter = "" }) {
   const search = html`<${Field} label="Filter by name" hideLabel type="search" placeholder="Filter by name" value=${filter}
     onInput=${(value) => setParams({ filter: value })} />`;
-  return html`<${Page} title="Namespaces" description="Sets of keys, each with its own limits and permissions." actions=${search}>
-    <${Loaded} query=${useStatus()}>${(status) => list(status, filter)}<//>
+  const query = useStatus();
+  const description = scopeRemark(query.data) ?? "Sets of keys, each with its own limits and permissions.";
+  return html`<${Page} title="Namespaces" description=${description} actions=${search}>
+    <${Loaded} query=${query}>${(status) => list(status, filter)}<//>
   <//>`;
 }
 

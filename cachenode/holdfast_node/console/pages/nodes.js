@@ -40,7 +40,7 @@ import { RecentEvents } from "./events.js";
 // A chart has this many colours.
 const CHARTED_NODES_MAX = 8;
 const CELL_MAX = 20;
-const FROM_PLACEMENT = "Cordons, drains and weights";
+const FROM_PLACEMENT = "Cordons, drains, weights and warnings of full memory";
 
 const dataOf = ({ uncountedShards, bytes }) =>
   uncountedShards && !bytes ? UNKNOWN : atLeast(uncountedShards, format.bytes(bytes));
@@ -226,12 +226,15 @@ function factsOf(node, status) {
 
 function commandsOf(node, status) {
   const removal = ["Remove it from the cluster", `node remove ${node.id}`];
+  const showing = ["Show it with its replicas", `node show ${node.id}`];
+  // The other commands need the placement group.
+  if (status.placementProblem) return [showing];
   if (node.expected) return [removal];
   const isHeld = node.draining || isCordoned(node, status);
   // An address comes from a node, and must not put anything else into a command line.
   const host = /^\w[\w.:-]*$/.test(hostOf(node)) && hostsOf(status.nodes).length > 1 && hostOf(node);
   return [
-    ["Show it with its replicas", `node show ${node.id}`],
+    showing,
     isHeld
       ? ["Let it have replicas again", `node uncordon ${node.id}`]
       : ["Keep the planner away during a restart", `node cordon ${node.id} --for 10m`],

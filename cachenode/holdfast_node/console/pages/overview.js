@@ -19,6 +19,7 @@ import {
 } from "../kit.js";
 import { isUp, namespaceLink } from "./cluster/cells.js";
 import { badgesOf, hasBadDisk, loadOf, membersOf, troubleOf, uptimeOf } from "./cluster/node-state.js";
+import { scopeRemark } from "./cluster/sections.js";
 import { jobsRemark, rateText, sizeText, totalText } from "./cluster/usage.js";
 import { RecentEvents } from "./events.js";
 import { Findings, Health, namespaceBadge } from "./overview/findings.js";
@@ -48,11 +49,13 @@ function NodesStat({ nodes }) {
 }
 
 function ShardsStat({ namespaces }) {
-  const has = (state) => namespaces.some((each) => each.state === state);
+  const shards = format.count(total(namespaces, "shards"));
+  const unavailable = format.sum(namespaces, (each) => each.unavailableShards);
+  const degraded = format.sum(namespaces, (each) => each.degradedShards);
   let [tone, hint] = [undefined, "All healthy"];
-  if (has("STATE_DEGRADED")) [tone, hint] = ["warn", "Some are degraded"];
-  if (has("STATE_UNAVAILABLE")) [tone, hint] = ["bad", "Some are unavailable"];
-  return html`<${Stat} label="Shards" value=${format.count(total(namespaces, "shards"))} tone=${tone} hint=${hint} />`;
+  if (degraded) [tone, hint] = ["warn", `${format.count(degraded)} of ${shards} degraded`];
+  if (unavailable) [tone, hint] = ["bad", `${format.count(unavailable)} of ${shards} unavailable`];
+  return html`<${Stat} label="Shards" value=${shards} tone=${tone} hint=${hint} />`;
 }
 
 function Traffic({ rates, namespaces }) {
@@ -88,7 +91,8 @@ function Nodes({ status }) {
   const { nodes } = status;
   const works = (node) => isUp(node) && !hasBadDisk(node);
   const shown = nodes.length > NODES_MAX ? nodes.toSorted((a, b) => works(a) - works(b)).slice(0, NODES_MAX) : nodes;
-  return html`<${Card} title="Nodes and their load" flush actions=${html`<a href=${href("nodes")}>All nodes</a>`}>
+  const cut = shown.length < nodes.length && `${shown.length} of ${format.count(nodes.length)}`;
+  return html`<${Card} title="Nodes and their load" description=${cut} flush actions=${html`<a href=${href("nodes")}>All nodes</a>`}>
     <ul class="items node-lines">
       ${shown.map((node) => html`<${Node} key=${node.id} node=${node} status=${status} />`)}
     </ul>
@@ -110,7 +114,10 @@ const NAMESPACE_COLUMNS = [
 function Namespaces({ namespaces }) {
   const size = (each) => format.number(each.namespace.bytes);
   const largest = namespaces.toSorted((a, b) => size(b) - size(a)).slice(0, NAMESPACES_MAX);
-  return html`<${Card} title="Namespaces" description=${jobsRemark(largest)} flush
+  const cut =
+    largest.length < namespaces.length && `The ${largest.length} largest of ${format.count(namespaces.length)}.`;
+  const description = [cut, jobsRemark(largest)].filter(Boolean).join(" ");
+  return html`<${Card} title="Namespaces" description=${description} flush
     actions=${html`<a href=${href("namespaces")}>All namespaces</a>`}>
     <${Table} label="The largest namespaces" columns=${NAMESPACE_COLUMNS} rowKey=${(row) => row.namespace.name}
       rows=${namespaces.filter((each) => largest.includes(each))} />
@@ -161,7 +168,8 @@ function Overview({ data, history }) {
 export function OverviewPage() {
   const status = useStatus();
   const history = useLastHour(status.history, ratesOf, { enabled: Boolean(status.data?.rates) });
-  return html`<${Page} title="Overview" badge=${html`<${Health} status=${status} />`}>
+  return html`<${Page} title="Overview" badge=${html`<${Health} status=${status} />`}
+    description=${scopeRemark(status.data)}>
     <${Loaded} query=${status}>${(data) => html`<${Overview} data=${data} history=${history} />`}<//>
   <//>`;
 }

@@ -27,6 +27,7 @@ import { figure, namespaceLink, nodeLink, shardLink, UNKNOWN } from "./cluster/c
 import { mayMonitor, Nothing } from "./cluster/sections.js";
 
 const POLL_MS = 3000;
+const PAGE_ROWS = 25;
 // In the order in which an operation passes them, with the colour of each.
 const PART_TONES = {
   queue: "3",
@@ -42,6 +43,7 @@ const PART_TONES = {
 const microseconds = (value) => format.duration(format.number(value) / 1000);
 const kindOf = ({ kind, count }) =>
   `${format.capitalized(format.words(kind))}${count > 1 ? ` × ${format.count(count)}` : ""}`;
+const keyOf = (row) => [row.node, row.beganMs, row.group, row.durationUs].join();
 const longestOf = (items = []) =>
   items.toSorted((a, b) => format.number(b.durationUs) - format.number(a.durationUs))[0];
 
@@ -76,7 +78,7 @@ function Details({ operation, onClose }) {
 }
 
 /** The parts of all operations, added up. */
-function Total({ operations }) {
+function Total({ answer: { operations, omitted, slowest = longestOf(operations) }, open }) {
   const byName = Map.groupBy(
     operations.flatMap((each) => each.parts ?? []),
     (part) => part.name,
@@ -84,10 +86,18 @@ function Total({ operations }) {
   const names = [...new Set([...Object.keys(PART_TONES), ...byName.keys()])].filter((name) => byName.has(name));
   const parts = names.map((name) => ({ name, durationUs: format.sum(byName.get(name), (part) => part.durationUs) }));
   const total = format.sum(parts, (part) => part.durationUs);
-  const slowest = longestOf(operations);
-  return html`<${Card} title="Where the time went" description="Summed over the ${format.plural(operations.length, "operation")} below">
+  const { length } = operations;
+  const scope = omitted
+    ? `latest ${length} of ${format.plural(length + omitted, "operation")}`
+    : format.plural(length, "operation");
+  return html`<${Card} title="Where the time went" description="Summed over the ${scope} that the nodes remember">
     <${Breakdown} parts=${parts} write=${(value) => format.percent(value / total)} />
-    <p><b>The slowest took ${microseconds(slowest.durationUs)}.</b> <${Message} value=${slowest.advice} /></p>
+    <p>
+      <button type="button" class="link" aria-haspopup="dialog" onClick=${() => open(slowest)}>
+        <b>The slowest${omitted ? ` of all ${format.count(length + omitted)}` : ""} took ${microseconds(slowest.durationUs)}.</b>
+      </button>${" "}
+      <${Message} value=${slowest.advice} />
+    </p>
   <//>`;
 }
 
@@ -103,7 +113,8 @@ const columnsOf = (open) => [
   {
     title: "Operation",
     cell: (row) => html`<span class="row">
-      <button type="button" class="link nowrap" aria-haspopup="dialog" onClick=${() => open(row)}>${kindOf(row)}</button>
+      <button type="button" class="link nowrap" aria-haspopup="dialog" value=${keyOf(row)}
+        onClick=${() => open(row)}>${kindOf(row)}</button>
       ${row.error && html`<${Badge} tone="bad">${row.error}<//>`}
     </span>`,
     sort: (row) => row.kind,
@@ -131,21 +142,34 @@ function Missing({ nodes }) {
   <//>`;
 }
 
+/** Under load each answer replaces all rows. The one with the keyboard's focus stays on the first page. */
+function useRows(operations = []) {
+  const shown = useRef([]);
+  const focusedKey = useRef();
+  // A dialog gives the focus back when it closes.
+  if (!document.activeElement?.closest("dialog"))
+    focusedKey.current = document.activeElement?.closest("tbody tr")?.querySelector("button")?.value;
+  const isFocused = (row) => keyOf(row) === focusedKey.current;
+  const focused = shown.current.find(isFocused);
+  const wouldLeave = focused && !operations.slice(0, PAGE_ROWS).some(isFocused);
+  const others = operations.filter((row) => !isFocused(row));
+  shown.current = wouldLeave ? others.toSpliced(PAGE_ROWS - 1, 0, focused) : operations;
+  return shown.current;
+}
+
 function Operations({ answer }) {
   const [opened, open] = useState();
-  // Under load each answer replaces all rows. They stay while one is open or has the keyboard's focus.
-  const shown = useRef(answer);
-  if (!document.querySelector("dialog[open], tbody :focus-visible")) shown.current = answer;
-  const { operations, thresholdMs, silentNodes } = shown.current;
+  const { operations, thresholdMs, silentNodes, omitted } = answer;
+  const rows = useRows(operations);
   const none = thresholdMs
     ? html`<${Nothing} icon="slow" title="No slow operations${silentNodes ? " on the other nodes" : ""}">None has taken ${format.duration(thresholdMs)} or longer.<//>`
     : html`<${Nothing} icon="slow" title="This node keeps no slow operations">Its setting <code>slow_ms</code> is 0.<//>`;
-  const keyOf = (row) => [row.node, row.beganMs, row.group, row.durationUs].join();
   const list = () => html`
-    <${Total} operations=${operations} />
+    <${Total} answer=${answer} open=${open} />
     <${Card} flush>
-      <${Table} label="Slow operations" columns=${columnsOf(open)} rows=${operations} rowKey=${keyOf} pageRows=${25} />
-    <//>`;
+      <${Table} label="Slow operations" columns=${columnsOf(open)} rows=${rows} rowKey=${keyOf} pageRows=${PAGE_ROWS} />
+    <//>
+    ${omitted > 0 && html`<p class="muted">These are the latest ${operations.length}. Choose a namespace or a node to see earlier ones.</p>`}`;
   return html`${silentNodes && html`<${Missing} nodes=${silentNodes} />`}
     ${operations ? list() : none}
     ${opened && html`<${Details} operation=${opened} onClose=${() => open(undefined)} />`}`;

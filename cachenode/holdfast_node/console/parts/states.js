@@ -49,6 +49,11 @@ export function Failure({ error }) {
   <//>`;
 }
 
+function whyOld(error) {
+  if (!error) return "Updating.";
+  return error.isPassing ? `${titleOf(error)}.` : html`<${Message} value=${error.message} />`;
+}
+
 /** Shows a query of core/live.js. Its child is a function from the data to what is shown. */
 export function Loaded({ query, children }) {
   const { data, error, isOld, at } = query;
@@ -60,7 +65,7 @@ export function Loaded({ query, children }) {
         <${Icon} name="slow" />
         <span>
           ${`As of ${format.clock(at)}. `}
-          ${error.isPassing ? `${titleOf(error)}.` : html`<${Message} value=${error.message} />`}
+          ${whyOld(error)}
         </span>
       </p>`
     }

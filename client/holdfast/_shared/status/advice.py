@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from holdfast._shared.status.problems import Problem
@@ -198,6 +199,10 @@ _NOTICES: Final = {
 }
 ADVICE: Final = _CRITICAL | _WARNINGS | _NOTICES
 """The advice for each kind of problem, with the most severe kinds first."""
+_NEEDS_PLACEMENT: Final = re.compile(
+    r"`holdfast (?!recover plan|shard show|node show|cluster (events|check))"
+)
+"""Matches every command but those that work without the placement group."""
 _RANKS: Final = {kind: rank for rank, kind in enumerate(ADVICE)}
 
 
@@ -211,6 +216,11 @@ def severity_of(problem: Problem) -> str:
     return CRITICAL if problem.kind in _CRITICAL else NOTICE if problem.kind in _NOTICES else WARNING
 
 
-def advice_for(problem: Problem) -> str:
-    """Returns the advice for a problem, with commands in backticks, or "" for an unknown kind."""
-    return ADVICE.get(problem.kind, "").format(**problem._asdict())
+def advice_for(problem: Problem, *, has_placement: bool = True) -> str:
+    """Returns the advice for a problem, with commands in backticks, or "" for an unknown kind.
+
+    While the placement group is unavailable, the sentences with commands that need it are left out.
+    """
+    sentences = re.split(r"(?<=\.) ", ADVICE.get(problem.kind, ""))
+    useful = [each for each in sentences if has_placement or not _NEEDS_PLACEMENT.search(each)]
+    return " ".join(useful).format(**problem._asdict())

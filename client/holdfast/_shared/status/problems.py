@@ -65,6 +65,11 @@ def find_problems(overview: Overview) -> Iterable[Problem]:
         yield from shard_problems(overview, shard)
 
 
+def placement_serves(problems: Iterable[Problem]) -> bool:
+    """Returns whether the placement group has a leader with a quorum, judging by a cluster's problems."""
+    return not any(problem.kind in UNAVAILABLE and not problem.namespace for problem in problems)
+
+
 def group_name(shard: Shard) -> str:
     """Returns a group's name for use in a sentence. Only the placement group has no namespace."""
     return f"{'shard' if shard.namespace else 'placement group'} {shard.group}"

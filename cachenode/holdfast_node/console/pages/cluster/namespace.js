@@ -23,7 +23,7 @@ import {
 } from "../../kit.js";
 import { namespaceBadge } from "../overview/findings.js";
 import { atLeast, figure, Gauge, shardLink, UNKNOWN } from "./cells.js";
-import { Nothing, OwnFindings } from "./sections.js";
+import { Nothing, OwnFindings, PlacementProblem } from "./sections.js";
 import { capacityOf, evicts, evictsExpiring, fullAt, RateStats, rateOf, sizeOf, sizeText } from "./usage.js";
 
 const COUNTERS_MS = 5000;
@@ -63,13 +63,16 @@ function pointOf(row) {
   };
 }
 
+/** The keys of a shard that the user may not read come as one entry without a key. */
+const idOf = ({ key, group }) => key ?? `shard ${group}`;
+
 /** The last sighting of each key, with its `ageMs`: the latest first, and of those the busiest. */
 function recentHotKeys(points) {
   const found = new Map();
   for (const { at, hotKeys = [] } of points.toReversed()) {
     const ageMs = points.at(-1).at - at;
     if (ageMs > HOT_KEY_MS) break;
-    for (const hot of hotKeys) if (!found.has(hot.key)) found.set(hot.key, { ...hot, ageMs });
+    for (const hot of hotKeys) if (!found.has(idOf(hot))) found.set(idOf(hot), { ...hot, ageMs });
   }
   return [...found.values()].slice(0, HOT_KEYS_MAX);
 }
@@ -81,22 +84,26 @@ function HotKeys({ namespace, points }) {
     {
       title: "Key",
       wide: true,
-      cell: ({ key }) => (key ? link(textOf(key)) : html`<span class="absent">A key that you may not read</span>`),
+      cell: ({ key }) =>
+        key ? link(textOf(key)) : html`<span class="absent">Keys that you may not read, together</span>`,
     },
     { title: "Shard", cell: ({ group }) => shardLink(group) },
-    figure("Reads", (hot) => hot.readsPerS, format.rate),
-    figure("Writes", (hot) => hot.writesPerS, format.rate),
+    figure("Reads", (hot) => hot.readsPerS ?? null, format.rate),
+    figure("Writes", (hot) => hot.writesPerS ?? null, format.rate),
     figure(
       "Seen",
       (hot) => hot.ageMs,
       (ms) => (ms ? `${Math.ceil(ms / 1000)} s ago` : "now"),
     ),
   ];
-  return html`<${Card} title="Hot keys" description="Rates are estimated from samples" flush>
-    <div class="hot-keys"><${Table} label="Hot keys" columns=${columns} rows=${recentHotKeys(points)} rowKey=${(hot) => hot.key}
-      empty=${html`<${Empty} icon="keys" title="No key stands out">A key appears here from about 100 operations a second.<//>`} /></div>
+  return html`<${Card} title="Hot keys" flush
+    description="At most ${HOT_KEYS_MAX}. Rates are estimated from samples; a dash means too few to tell.">
+    <div class="hot-keys"><${Table} label="Hot keys" columns=${columns} rows=${recentHotKeys(points)} rowKey=${idOf}
+      empty=${html`<${Empty} icon="keys" title="No key stands out">A key appears here from about 50 operations a second.<//>`} /></div>
   <//>`;
 }
+
+const lacksNodes = (counters) => counters?.nodes?.some((node) => node.problem);
 
 /** `counters` is an answer of GetNamespaceFigures, or undefined. */
 function limitsOf(row, counters) {
@@ -130,7 +137,7 @@ function limitsOf(row, counters) {
       write: bandwidth,
       isPartial,
     },
-    { label: "Watches", used: watches, max: limits.watches, write: format.count, isPartial },
+    { label: "Watches", used: watches, max: limits.watches, write: format.count, isPartial: lacksNodes(counters) },
   ];
 }
 
@@ -148,7 +155,7 @@ function refusalsOf(counters) {
   const causeOf = ({ reason, limit }) => (limit ? `${reason} (${limit})` : reason);
   return [...Map.groupBy(all, causeOf)].map(([cause, own]) => [
     cause,
-    format.count(format.sum(own, (each) => each.count)),
+    atLeast(lacksNodes(counters), format.count(format.sum(own, (each) => each.count))),
   ]);
 }
 
@@ -165,7 +172,7 @@ function evictionsOf(counters) {
   const all = (counters?.nodes ?? []).flatMap((node) => Object.entries(node.total?.evictionsByCause ?? {}));
   return [...Map.groupBy(all, ([cause]) => FULL[cause] ?? cause)].map(([cause, own]) => [
     cause,
-    format.count(format.sum(own, ([, count]) => Number(count))),
+    atLeast(lacksNodes(counters), format.count(format.sum(own, ([, count]) => Number(count)))),
   ]);
 }
 
@@ -271,6 +278,7 @@ function Details({ status, row, points }) {
   return html`
     <${OwnFindings} status=${status} concerns=${(finding) => finding.namespace === name} />
     <${Figures} row=${row} points=${points} />
+    <${PlacementProblem} status=${status} what="These settings" isLocalCopy />
     <${Card} title="Settings"><${Facts} items=${settingsOf(row)} /><//>
     <${Commands} items=${commands} />
   `;

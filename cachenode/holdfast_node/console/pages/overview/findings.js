@@ -17,10 +17,10 @@ const HEALTH = { ok: "Healthy", warn: "Needs attention", bad: "Critical" };
 export function Health({ status }) {
   if (!status.data?.nodes && !status.data?.namespaces) return null;
   if (status.isOld) return html`<${Badge}>Not known<//>`;
-  // Who may not monitor is told of no node that is down, but of its effect on the shards.
-  const isDegraded = status.data.namespaces?.some((each) => each.state !== "STATE_HEALTHY");
-  const tone = TONES[status.data.findings?.[0]?.severity] ?? (isDegraded ? "warn" : "ok");
-  const isIncomplete = status.data.findings?.some((finding) => finding.kind === "unchecked");
+  const { availability, findings } = status.data;
+  const gravest = availability?.callsFail ? "bad" : TONES[findings?.[0]?.severity];
+  const tone = gravest ?? (availability ? "warn" : "ok");
+  const isIncomplete = findings?.some((finding) => finding.kind === "unchecked");
   if (tone === "ok" && isIncomplete) return html`<${Badge}>Not fully checked<//>`;
   if (tone === "ok" && !status.data.nodes) return html`<${Badge} tone="ok">Your namespaces are available<//>`;
   return html`<${Badge} tone=${tone}>${HEALTH[tone]}<//>`;

@@ -125,7 +125,8 @@ function Rollouts({ namespace }) {
     const item = (rollout) => html`<${Rollout} key="${rollout.namespace}/${rollout.name}" rollout=${rollout} />`;
     return html`<ul class="items">${rollouts.toSorted(order).map(item)}</ul>`;
   };
-  return html`<${Card} title="Rollouts" flush actions=${html`<a href=${href("rollouts")}>All rollouts</a>`}>
+  const isCut = query.data?.rollouts?.length === ROLLOUTS_MAX;
+  return html`<${Card} title="Rollouts" description=${isCut && `The latest ${ROLLOUTS_MAX}`} flush actions=${html`<a href=${href("rollouts")}>All rollouts</a>`}>
     <${Loaded} query=${query}>${list}<//>
   <//>`;
 }
@@ -156,21 +157,19 @@ function withLastKeys(namespace) {
   return { ...namespace, keys: lastKeys.get(namespace.name) ?? namespace.keys };
 }
 
-/** The largest namespaces that may hold devices, of those that the user may read. */
+/** The namespaces that may hold devices and that the user may read, the largest first. */
 function candidatesOf(namespaces, identity) {
   const fits = ({ name, eviction, keys }) =>
     eviction === "EVICTION_NOEVICT" && keys && name !== JOBS_NAMESPACE && readablePrefixes(identity, name).includes("");
   const all = identity ? namespaces.map((each) => withLastKeys(each.namespace)) : [];
-  return all
-    .filter(fits)
-    .sort((a, b) => b.keys - a.keys)
-    .slice(0, FLEETS_MAX);
+  return all.filter(fits).sort((a, b) => b.keys - a.keys);
 }
 
 /** Nothing is shown in a cluster without devices. */
 export function Fleets({ namespaces }) {
   const { identity } = useSession();
-  const candidates = candidatesOf(namespaces, identity);
+  const possible = candidatesOf(namespaces, identity);
+  const candidates = possible.slice(0, FLEETS_MAX);
   const large = candidates.filter((each) => weightOf(each) > KEYS_MAX);
   const chosen = candidates.filter((each) => !large.includes(each));
   const names = chosen.map(({ name }) => name).sort();
@@ -184,8 +183,10 @@ export function Fleets({ namespaces }) {
   const oldest = query.data?.length > 0 && Math.min(...query.data.map((fleet) => fleet.at));
   const age = oldest && html`<span class="muted small">Counted <${Time} ms=${oldest} /></span>`;
   const administered = candidates.find(({ name }) => administers(identity, name));
+  const cut =
+    possible.length > FLEETS_MAX && `In the ${FLEETS_MAX} largest of ${possible.length} namespaces that never evict`;
   return html`<div class="columns">
-    <${Card} title="Devices" actions=${age}>
+    <${Card} title="Devices" description=${cut} actions=${age}>
       <${Loaded} query=${query}>${(fleets) => fleets.map((fleet) => html`<${Fleet} fleet=${fleet} />`)}<//>
       ${large.map((each) => html`<${LargeFleet} key=${each.name} namespace=${each} />`)}
     <//>
