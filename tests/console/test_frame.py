@@ -84,12 +84,15 @@ def test_a_lost_majority_is_reported_until_it_returns(page, cluster):
     expect(page.locator(".findings").get_by_role("link", name="node 3").first).to_be_visible()
     expect(first_words(page)).to_contain_text("Clients can read and write as usual, although 8 of 8 shards")
     cluster.nodes[2].kill()
-    expect(first_words(page)).to_contain_text("Through node 1, clients can only read data that may be old.")
+    expect(first_words(page)).to_contain_text(
+        "Through node 1, clients can only read possibly old data at the level ANY or SESSION."
+    )
     expect(first_words(page)).to_contain_text(re.compile("writes fail.*Reads at ANY work.*placement group"))
     expect(page.get_by_text("8 of 8 unavailable")).to_be_visible()
+    expect(page.get_by_text("This node knows of no rollouts")).to_be_visible()
     printed = run_command(cluster, "cluster health")
     assert printed.stdout.splitlines()[0].split() == first_words(page).inner_text().split()
-    advised = {*page.locator(".findings code").all_inner_texts(), *re.findall("`(.*?)`", printed.stderr)}
+    advised = {*page.locator("main code").all_inner_texts(), *re.findall("`(.*?)`", printed.stderr)}
     assert "holdfast recover plan" in advised
     for command in advised:
         assert run_command(cluster, command.removeprefix("holdfast ")).returncode == 0, command
@@ -100,7 +103,8 @@ def test_a_lost_majority_is_reported_until_it_returns(page, cluster):
     page.goto(cluster.url("nodes?id=2"))
     expect(page.locator(".command")).to_contain_text(["node show 2"])
     expect(page.locator(".command")).to_have_count(1)
-    expect(page.get_by_text("more findings, which may also apply here")).to_be_visible()
+    page.goto(cluster.url("namespaces?name=fleet"))
+    expect(page.get_by_text("Not listed: 6 more findings of the cluster")).to_be_visible()
     page.get_by_role("link", name="What to do").click()
     cluster.start()
     expect(health(page)).to_have_text("Healthy")

@@ -28,7 +28,7 @@ def test_a_node_behind_a_partition_speaks_only_for_itself(page, tmp_path):
         cluster.cut_off(1)
 
         expect(first_words(page)).to_contain_text(
-            "Through node 1, clients can only read data that may be old."
+            "Through node 1, clients can only read possibly old data at the level ANY or SESSION."
         )
         expect(first_words(page)).to_contain_text("if the nodes that it cannot reach are running, they may")
         page.get_by_role("link", name="Namespaces", exact=True).click()

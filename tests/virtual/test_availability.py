@@ -7,7 +7,7 @@ import asyncio
 import holdfast
 import pytest
 from holdfast import Level
-from holdfast.v1 import access_pb2, cluster_pb2, placement_pb2
+from holdfast.v1 import access_pb2, cache_pb2, cluster_pb2, placement_pb2
 from holdfast.v1.access_pb2_grpc import AccessStub
 from holdfast_chaos.cluster.links import CLIENTS, between
 
@@ -29,9 +29,9 @@ NO_PLACEMENT = "Changes to namespaces, nodes, shards and permissions fail"
 OWN_VIEW = "This is the view of node 1: if the nodes that it cannot reach are running, they may still serve"
 
 
-async def writer_of(cluster, namespace="default", **settings):
+async def writer_of(cluster, namespace="default"):
     """A client that has written the key, which all replicas have by now."""
-    client = await cluster.client(namespace, timeout_s=4, **settings)
+    client = await cluster.client(namespace, timeout_s=4)
     await client.put("key", "value")
     await asyncio.sleep(NOTED_S)
     return client
@@ -62,6 +62,10 @@ async def status_of(cluster, node=1, metadata=()):
     return await cluster.stubs(node).cluster.GetStatus(cluster_pb2.GetStatusRequest(), metadata=metadata)
 
 
+def details_of(availability) -> str:
+    return " ".join(availability.details)
+
+
 async def changes_fail(cluster, node=1) -> bool:
     request = placement_pb2.CreateNamespaceRequest(namespace={"name": "another", "replicas": 1})
     return bool(await error_of(cluster.stubs(node).placement.CreateNamespace(request, timeout=5)))
@@ -88,10 +92,10 @@ async def test_nodes_die_one_after_the_other(cluster):
     status = await status_of(cluster)
     said = status.availability
     assert (said.summary, said.calls_fail) == (
-        "Through node 1, clients can only read data that may be old.",
+        "Through node 1, clients can only read possibly old data at the level ANY or SESSION.",
         True,
     )
-    assert said.details.startswith(f"2 of 2 shards (in default) are {NO_QUORUM} {NO_PLACEMENT}")
+    assert details_of(said).startswith(f"2 of 2 shards (in default) are {NO_QUORUM} {NO_PLACEMENT}")
     assert "plan explain" not in str(status.findings)
     assert await working(client) == OLD_READS
     assert await changes_fail(cluster)
@@ -99,7 +103,7 @@ async def test_nodes_die_one_after_the_other(cluster):
     cluster.nodes[1].kill()
     cluster.nodes[1].start()
     said = (await status_of(cluster)).availability
-    assert NO_QUORUM in said.details
+    assert NO_QUORUM in details_of(said)
     assert await working(client) == OLD_READS
 
 
@@ -116,12 +120,12 @@ async def test_only_some_shards_lose_their_quorum_or_all_replicas(cluster):
 
     said = (await status_of(cluster)).availability
     assert said.summary == (
-        "Clients can read and write as usual in 1 of 3 shards, and only read data that may be old in 1 of 3"
-        " shards, and neither read nor write in 1 of 3 shards."
+        "Clients can read and write as usual in 1 of 3 shards, and only read possibly old data at the level"
+        " ANY or SESSION in 1 of 3 shards, and neither read nor write in 1 of 3 shards."
     )
-    assert f"1 of 3 shards (in pair) is {NO_QUORUM}" in said.details
-    assert "1 of 3 shards (in lone) is unavailable, without a replica that can be read" in said.details
-    assert NO_PLACEMENT not in said.details
+    assert f"1 of 3 shards (in pair) is {NO_QUORUM}" in details_of(said)
+    assert "1 of 3 shards (in lone) is unavailable, without a replica that can be read" in details_of(said)
+    assert NO_PLACEMENT not in details_of(said)
     tried = {name: await working(client) for name, client in clients.items()}
     assert tried == {"default": EVERYTHING, "pair": OLD_READS, "lone": set()}
 
@@ -138,7 +142,7 @@ async def test_only_the_placement_group_loses_its_quorum(cluster):
 
     said = (await status_of(cluster)).availability
     assert (said.summary, said.calls_fail) == ("Clients can read and write as usual.", False)
-    assert said.details.startswith(NO_PLACEMENT)
+    assert details_of(said).startswith(NO_PLACEMENT)
     assert await working(client) == EVERYTHING
     assert await changes_fail(cluster)
 
@@ -151,9 +155,11 @@ async def test_each_side_of_a_partition_speaks_only_for_itself(cluster):
     cluster.links.cut(between([1], [2, 3]) | between([CLIENTS], [2, 3]))
 
     said = (await status_of(cluster)).availability
-    assert said.summary == "Through node 1, clients can only read data that may be old."
-    assert NO_QUORUM in said.details
-    assert OWN_VIEW in said.details
+    assert (
+        said.summary == "Through node 1, clients can only read possibly old data at the level ANY or SESSION."
+    )
+    assert NO_QUORUM in details_of(said)
+    assert OWN_VIEW in details_of(said)
     assert await working(inside) == OLD_READS
 
     cluster.links.restore(between([CLIENTS], [2, 3]))
@@ -169,17 +175,23 @@ async def test_each_side_of_a_partition_speaks_only_for_itself(cluster):
 @with_cluster(within_s=200)
 async def test_a_namespace_is_closed_while_permissions_cannot_be_confirmed(cluster):
     access = AccessStub(cluster.stubs(1).channel)
-    setting = {"namespace": "default", "refuse_after_ms": 5000}
+    setting = {"name": "default", "refuse_after_ms": 5000}
     await access.SetNamespaceAccess(access_pb2.SetNamespaceAccessRequest(namespace=setting))
     secret = (await access.EnableAccess(access_pb2.EnableAccessRequest())).secret
-    client = await writer_of(cluster, api_token=secret)
+    metadata = [("authorization", f"Bearer {secret}")]
+    cache, read = (
+        cluster.stubs(1).cache,
+        cache_pb2.GetRequest(key={"key": b"key"}, get={"level": "LEVEL_ANY"}),
+    )
+    await cache.Get(read, metadata=metadata)
     for node in cluster.others(1):
         node.kill()
 
-    said = (await status_of(cluster, metadata=[("authorization", f"Bearer {secret}")])).availability
+    said = (await status_of(cluster, metadata=metadata)).availability
     assert said.summary == "Through node 1, clients can neither read nor write."
-    assert "closed by a restore, or until permissions can be confirmed" in said.details
-    assert await working(client) == set()
+    assert "closed by a restore, or until permissions can be confirmed" in details_of(said)
+    refusal = await error_of(cache.Get(read, metadata=metadata, timeout=5))
+    assert "cannot confirm the permissions" in refusal.message
 
 
 @with_cluster(within_s=200)
@@ -204,7 +216,7 @@ async def test_most_disks_hang(cluster):
     await cluster.finds("", kind="disk-fault")
 
     said = (await status_of(cluster)).availability
-    assert said.summary == "Clients can rely only on reads of data that may be old."
+    assert said.summary == "Clients can rely only on reads at the level ANY."
     assert "ANY" in await working(client)
 
 
@@ -216,11 +228,15 @@ async def test_a_source_is_fenced_and_then_loses_its_quorum(cluster):
     await pair.call("SetSuccessor", namespace="eu", peer="us", silence_ms=1000)
 
     said = (await status_of(cluster)).availability
-    assert "(in eu) is fenced, because a mirror is silent: only reads at the level ANY work." in said.details
+    assert "(in eu) is fenced, because a mirror is silent: only reads at the level ANY work." in details_of(
+        said
+    )
     assert await working(client) == {"ANY"}
 
     for node in cluster.others(1):
         node.kill()
     said = (await status_of(cluster)).availability
-    assert "(in eu, us) are unavailable and mirrored: only reads at the level ANY are sure" in said.details
+    assert "(in eu, us) are unavailable and mirrored: only reads at the level ANY are sure" in details_of(
+        said
+    )
     assert await working(client) == {"ANY"}

@@ -81,23 +81,26 @@ class HotKeys:
         busy = {key: int(n * SAMPLE_EVERY / elapsed) for key, n in counts.items() if n >= SAMPLES_ENOUGH}
         self.hot = frozenset(key for key, rate in busy.items() if rate >= HOT_PER_S)
         self._update_averages(counts, elapsed, now)
-        self._rates = busy | {
+        averaged = {
             key: int(average.samples * SAMPLE_EVERY / average.seconds)
             for key, average in self._averages.items()
             if average.samples >= SAMPLES_MIN
         }
+        self._rates = averaged | busy
 
     def _update_averages(self, counts: dict[bytes, int], elapsed: float, now: float) -> None:
-        """Adds a window to the moving averages of the keys that have too few samples in it."""
+        """Adds a window to the moving averages."""
         earlier, self._averages = self._averages, {}
-        new = _Average(0.0, 0.0, now)
+        unseen = _Average(0.0, FORGET_S, now)  # or a few samples by chance would look like a high rate
         for key in earlier | counts:
             count = counts.get(key, 0)
-            samples, seconds, sampled_at = earlier.get(key, new)
-            if count:
-                sampled_at = now
-            if count < SAMPLES_ENOUGH and now - sampled_at < FORGET_S:
-                self._averages[key] = _Average(DECAY * samples + count, DECAY * seconds + elapsed, sampled_at)
+            samples, seconds, sampled_at = earlier.get(key, unseen)
+            if count >= SAMPLES_ENOUGH:  # a peak must not linger
+                self._averages[key] = _Average(SAMPLES_ENOUGH, elapsed, now)
+            elif count:
+                self._averages[key] = _Average(DECAY * samples + count, DECAY * seconds + elapsed, now)
+            elif now - sampled_at < FORGET_S:
+                self._averages[key] = _Average(DECAY * samples, DECAY * seconds + elapsed, sampled_at)
 
 
 def item_keys(ops: Sequence[Op]) -> list[bytes]:

@@ -34,15 +34,15 @@ class Service(IntEnum):
     CLOSED = auto()
 
 
-_OLD_DATA: Final = "only read data that may be old"
+_ANY_READS: Final = "only read possibly old data at the level ANY"
 _NOTHING: Final = "neither read nor write"
 _ABILITIES: Final = {
     Service.USUAL: "read and write as usual",
     Service.FULL: "read but not always write",
-    Service.UNRELIABLE: "rely only on reads of data that may be old",
-    Service.NO_QUORUM: _OLD_DATA,
-    Service.MIRRORED_NO_QUORUM: _OLD_DATA,
-    Service.FENCED: _OLD_DATA,
+    Service.UNRELIABLE: "rely only on reads at the level ANY",
+    Service.NO_QUORUM: f"{_ANY_READS} or SESSION",
+    Service.MIRRORED_NO_QUORUM: _ANY_READS,
+    Service.FENCED: _ANY_READS,
     Service.NO_REPLICA: _NOTHING,
     Service.CLOSED: _NOTHING,
 }
@@ -137,7 +137,7 @@ def availability_of(
             " serve their clients."
         )
     return pb.Availability(
-        summary=sentences[0], details=" ".join(sentences[1:]), calls_fail=set(by_service) != {Service.USUAL}
+        summary=sentences[0], details=sentences[1:], calls_fail=set(by_service) != {Service.USUAL}
     )
 
 

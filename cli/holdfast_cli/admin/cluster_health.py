@@ -67,12 +67,14 @@ def health(ctx: click.Context, options: Options) -> None:
     overview, status = call_admin(options, _examine)
     further = list(further_findings(_findings_in(status), overview))
     availability = _availability_in(status)
-    warn(options, *overview.warnings)
     own = sorted(find_problems(overview), key=rank_of)
     has_placement = placement_serves(own)
     problems = [_problem_fields(problem, has_placement=has_placement) for problem in own]
     problems += [finding for finding in further if finding["severity"] == CRITICAL]
     warnings = [finding for finding in further if finding["severity"] != CRITICAL]
+    if availability and (problems or availability.calls_fail) and not options.is_json:
+        click.echo(" ".join([availability.summary, *availability.details]))
+    warn(options, *overview.warnings)
     if options.is_json:
         print_json(
             {
@@ -85,8 +87,6 @@ def health(ctx: click.Context, options: Options) -> None:
             }
         )
     else:
-        if availability and (problems or availability.calls_fail):
-            click.echo(f"{availability.summary} {availability.details}".rstrip())
         if not problems:
             click.echo(_summary(overview, warnings))
         _print(problems, are_problems=True)

@@ -455,10 +455,10 @@ func (x *GetStatusResponse) GetReplicas() map[uint32]*ReplicaStatus {
 // What clients can still do in an outage, as far as the answering node sees. A namespace's own limits are no outage.
 type Availability struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One human-readable sentence, such as "Clients can only read data that may be old."
+	// One human-readable sentence, such as "Clients can read but not always write."
 	Summary string `protobuf:"bytes,1,opt,name=summary,proto3" json:"summary,omitempty"`
 	// Further sentences: how many shards are affected, and which writes and read levels work in them. May be empty.
-	Details string `protobuf:"bytes,2,opt,name=details,proto3" json:"details,omitempty"`
+	Details []string `protobuf:"bytes,2,rep,name=details,proto3" json:"details,omitempty"`
 	// True if reads or writes of keys fail, or may fail.
 	CallsFail     bool `protobuf:"varint,3,opt,name=calls_fail,json=callsFail,proto3" json:"calls_fail,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -502,11 +502,11 @@ func (x *Availability) GetSummary() string {
 	return ""
 }
 
-func (x *Availability) GetDetails() string {
+func (x *Availability) GetDetails() []string {
 	if x != nil {
 		return x.Details
 	}
-	return ""
+	return nil
 }
 
 func (x *Availability) GetCallsFail() bool {
@@ -2209,7 +2209,7 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\x11_placement_age_ms\"a\n" +
 	"\fAvailability\x12\x18\n" +
 	"\asummary\x18\x01 \x01(\tR\asummary\x12\x18\n" +
-	"\adetails\x18\x02 \x01(\tR\adetails\x12\x1d\n" +
+	"\adetails\x18\x02 \x03(\tR\adetails\x12\x1d\n" +
 	"\n" +
 	"calls_fail\x18\x03 \x01(\bR\tcallsFail\"\xda\x02\n" +
 	"\aFinding\x129\n" +

@@ -202,16 +202,18 @@ class Availability(_message.Message):
     DETAILS_FIELD_NUMBER: _builtins.int
     CALLS_FAIL_FIELD_NUMBER: _builtins.int
     summary: _builtins.str
-    """One human-readable sentence, such as "Clients can only read data that may be old." """
-    details: _builtins.str
-    """Further sentences: how many shards are affected, and which writes and read levels work in them. May be empty."""
+    """One human-readable sentence, such as "Clients can read but not always write." """
     calls_fail: _builtins.bool
     """True if reads or writes of keys fail, or may fail."""
+    @_builtins.property
+    def details(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Further sentences: how many shards are affected, and which writes and read levels work in them. May be empty."""
+
     def __init__(
         self,
         *,
         summary: _builtins.str = ...,
-        details: _builtins.str = ...,
+        details: _abc.Iterable[_builtins.str] | None = ...,
         calls_fail: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015

@@ -98,7 +98,7 @@ const whatToDo = () => html` <a class="nowrap" href=${href("overview")}>What to 
 function Availability({ availability: { summary, details, callsFail }, isOverview }) {
   return html`<div class="availability">
     <${Notice} tone=${callsFail ? "bad" : "warn"} title=${summary}>
-      ${isOverview ? details && html`<p><${Message} value=${details} /></p>` : whatToDo()}
+      ${isOverview ? details?.map((each) => html`<p><${Message} value=${each} /></p>`) : whatToDo()}
     <//>
   </div>`;
 }
@@ -215,7 +215,8 @@ function Frame({ isHidden }) {
         onClick=${switchTheme} />
       <${Session} who=${who} />
     </header>
-    <${Navigation} current=${page} findings=${status.data?.findings} isOpen=${isMenuOpen} onChoose=${focusPage} />
+    <${Navigation} current=${page} findings=${status.isOld ? [] : status.data?.findings}
+      isOpen=${isMenuOpen} onChoose=${focusPage} />
     <main class="stack" ref=${main} tabindex="-1" onfocusin=${() => setMenuOpen(false)}>
       <${Trouble} status=${status} />
       <${Upgrade} status=${status.data} />

@@ -187,11 +187,13 @@ function Charts({ nodes, points }) {
   return html`<div class="columns">${chart("Leaders", "leaders", wholeOnly)}${chart("Load", "load", format.percent)}</div>`;
 }
 
+const isOfNode = (finding) => finding.node && !finding.group;
+
 function AllNodes() {
   const query = useStatus();
   const points = useLastHour(useHistory(query, pointOf), sampledPointOf);
   const content = (status) => html`
-    <${OwnFindings} status=${status} concerns=${(finding) => finding.node && !finding.group} />
+    <${OwnFindings} status=${status} concerns=${isOfNode} isAlike=${isOfNode} />
     <${PlacementProblem} status=${status} what=${FROM_PLACEMENT} />
     <${Summary} status=${status} />
     <${Hosts} status=${status} />
@@ -253,7 +255,7 @@ function NodeDetails({ status, node, points }) {
       <${Chart} label=${label} points=${points} series=${[{ label, field }]} write=${write} max=${max} height=${140} />
     <//>`;
   return html`
-    <${OwnFindings} status=${status} concerns=${(finding) => finding.node === node.id} />
+    <${OwnFindings} status=${status} concerns=${(finding) => finding.node === node.id} isAlike=${(finding) => finding.node} />
     <${PlacementProblem} status=${status} what=${FROM_PLACEMENT} />
     <${Stats}>
       <${Stat} label="Leaders" value=${format.count(leadersOf(node))} hint="Of ${format.plural(node.replicas, "replica")}" />

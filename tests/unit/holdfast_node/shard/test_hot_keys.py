@@ -23,7 +23,7 @@ def test_a_key_with_few_samples_has_a_steady_rate_until_it_cools_down():
     for step in range(80 * 30):
         found.count([b"warm", b"%d" % step], step / 80)
         rates.append(found.rates(step / 80).get(b"warm", 0))
-    assert 50 < min(rates[80 * 5 :]) < max(rates[80 * 5 :]) < 120
+    assert 50 < min(rates[80 * 10 :]) < max(rates[80 * 10 :]) < 120
     for step in range(80 * 30, 80 * 33):
         found.count([b"%d" % step], step / 80)
     assert not found.rates(33)

@@ -276,7 +276,8 @@ function Details({ status, row, points }) {
     evicts(row) && ["Predict the hit ratio with more or less memory", `namespace advise ${format.shellWord(name)}`],
   ];
   return html`
-    <${OwnFindings} status=${status} concerns=${(finding) => finding.namespace === name} />
+    <${OwnFindings} status=${status} concerns=${(finding) => finding.namespace === name}
+      isAlike=${(finding) => finding.namespace} />
     <${Figures} row=${row} points=${points} />
     <${PlacementProblem} status=${status} what="These settings" isLocalCopy />
     <${Card} title="Settings"><${Facts} items=${settingsOf(row)} /><//>

@@ -2,13 +2,16 @@
 import { Card, Empty, format, html, Notice, Sentence } from "../../kit.js";
 import { Findings } from "../overview/findings.js";
 
-/** The findings for which `concerns(finding)` is true. Their `more` would also count those about other things. */
-export function OwnFindings({ status: { findings = [] }, concerns }) {
+/**
+ * The findings for which `concerns(finding)` is true. A status lists only a few of each kind, so the page also counts
+ * those that are omitted after a finding for which `isAlike(finding)` is true.
+ */
+export function OwnFindings({ status: { findings = [] }, concerns, isAlike = (finding) => finding.group }) {
   const own = findings.filter(concerns).map((finding) => ({ ...finding, more: 0 }));
-  const omitted = format.sum(findings, (finding) => finding.more);
+  const omitted = format.sum(findings.filter(isAlike), (finding) => finding.more);
   return html`
     ${own.length > 0 && html`<${Findings} findings=${own} />`}
-    ${omitted > 0 && html`<p class="muted small">The cluster has ${format.plural(omitted, "more finding")}, which may also apply here.</p>`}
+    ${omitted > 0 && html`<p class="muted small">Not listed: ${format.plural(omitted, "more finding")} of the cluster, which may also apply here.</p>`}
   `;
 }
 

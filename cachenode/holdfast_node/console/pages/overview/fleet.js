@@ -19,6 +19,7 @@ import {
   useCall,
   usePoll,
   useSession,
+  useStatus,
 } from "../../kit.js";
 import { KEYS_MAX, PAUSE_MIN_MS, PAUSE_PER_KEY_MS, useDeviceCount, useQuickCount } from "../fleet/counts.js";
 import { administers, readablePrefixes } from "../fleet/rights.js";
@@ -113,9 +114,12 @@ function Rollout({ rollout }) {
 }
 
 function Rollouts({ namespace }) {
+  const placementProblem = useStatus().data?.placementProblem;
   const query = useCall("Rollouts/List", { allNamespaces: true, limit: ROLLOUTS_MAX }, { everyMs: ROLLOUTS_MS });
   const order = (a, b) => ENDED.has(a.state) - ENDED.has(b.state) || b.createdMs - a.createdMs;
   const list = ({ rollouts }) => {
+    // Without the placement group, the node may not know of the first rollout, and none can be started.
+    if (!rollouts && placementProblem) return html`<${Empty} icon="rollouts" title="This node knows of no rollouts" />`;
     if (!rollouts) {
       return html`<${Empty} icon="rollouts" title="No rollouts">
         <p>A rollout changes many devices in stages, and stops if they fail.</p>

@@ -27,6 +27,17 @@ def test_the_commands_parse(kind):
         command.make_context("holdfast", words)
 
 
+def test_without_the_placement_group_only_its_commands_are_left_out():
+    down = Problem("node-down", "", node=2)
+
+    assert "plan explain" in advice_for(down)
+    assert advice_for(down, has_placement=False) == (
+        "Start the node or repair the network to it, and do not stop any other node. If its service is"
+        " running, read its log."
+    )
+    assert "`holdfast recover plan`" in advice_for(Problem("no-majority", ""), has_placement=False)
+
+
 def test_the_manual_lists_every_kind():
     """Programs may rely on these names."""
     page = (ROOT / "docs/operations/monitoring.md").read_text()
