@@ -67,7 +67,7 @@ class WebCluster(_Commands):
 
 
 class RightsCluster(_Commands, SecuredCluster):
-    """By default one node, with TLS and rights, and the default of web.mode. `token` is that of the user admin."""
+    """Nodes with TLS and rights, and the default of web.mode. `token` is that of the user admin."""
 
     def __init__(self, home: Path, nodes: int = 1, **settings) -> None:
         super().__init__(home, nodes=nodes, TLS_REQUIRE_CLIENT_CERT="false", **settings)

@@ -14,6 +14,7 @@ from holdfast_chaos.cluster.links import CLIENTS, between
 from tests.virtual.mirrors import pair_in
 from tests.virtual.scenarios import NOTED_S, nodes_of, with_cluster
 from tests.virtual.stubs import error_of
+from tests.virtual.world import until
 
 pytestmark = pytest.mark.slow
 
@@ -199,8 +200,11 @@ async def test_disks_are_full(cluster):
     client = await writer_of(cluster)
     for node in cluster.nodes.values():
         node.disk.space = node.disk.used()
-    while "write" in await working(client):
-        await asyncio.sleep(0.1)
+
+    async def is_full() -> bool:
+        return "write" not in await working(client)
+
+    await until(is_full, "the space that the nodes have reserved is used up")
 
     said = (await status_of(cluster)).availability
     assert (said.summary, said.calls_fail) == ("Clients can read but not always write.", True)

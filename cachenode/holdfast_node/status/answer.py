@@ -63,10 +63,18 @@ def status_message(
         if answer.map_version != request.map_version:
             answer.map.epoch = overview.epoch
             answer.map.shards.extend(shard_message(shard._replace(leader=0)) for shard in shards)
-    if not grants.may_monitor:
-        if gathered.placement_problem:  # it names nodes
-            answer.placement_problem = "the placement leader has not answered"
-        return answer
+    if grants.may_monitor:
+        _add_nodes_and_plans(answer, gathered, request)
+    elif gathered.placement_problem:  # it names nodes
+        answer.placement_problem = "the placement leader has not answered"
+    return answer
+
+
+def _add_nodes_and_plans(
+    answer: pb.GetStatusResponse, gathered: Gathered, request: pb.GetStatusRequest
+) -> None:
+    """Adds the fields that need the MONITOR permission."""
+    cluster_view, overview = gathered.view, gathered.view.overview
     answer.nodes.extend(overview.nodes)
     answer.plans.extend(gathered.stored.plans if gathered.stored else ())
     if overview.placement is not None:
@@ -74,9 +82,8 @@ def status_message(
         answer.placement.CopyFrom(shard_message(overview.placement))
         answer.placement.leader = answer.placement_status.leader
     if request.group and (group := overview.group(request.group)):
-        for holder, replica in overview.replicas_of(group):
-            answer.replicas[holder].CopyFrom(replica)
-    return answer
+        for node, replica in overview.replicas_of(group):
+            answer.replicas[node].CopyFrom(replica)
 
 
 def _add_namespaces(answer: pb.GetStatusResponse, gathered: Gathered, grants: Grants) -> list[Shard]:

@@ -136,7 +136,7 @@ async def node_findings(admin: Connection) -> list[Fields]:
 
 
 def _findings_in(status: GetStatusResponse | HoldfastError) -> list[Fields]:
-    """Returns a node's findings. A failure to fetch them is a problem, because they might have included one."""
+    """Returns a node's findings. A failure to fetch them is a problem, because it might hide one."""
     if isinstance(status, HoldfastError):
         problem = Problem("unchecked", f"only nodes and shards were checked: {status}")
         return [_fields(problem, CRITICAL, "", more=0)]
