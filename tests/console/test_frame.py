@@ -308,13 +308,15 @@ def test_a_hidden_tab_makes_no_calls(page, cluster):
     page.clock.fast_forward("01:00:00")
     page.clock.run_for(3000)
     assert page.evaluate("calls") == 0
+    page.clock.pause_at(page.evaluate("Date.now()") / 1000 + 60)  # or the call would time out
     held = []
     page.route("**/GetStatus", lambda route: held.append(route))  # noqa: PLW0108 - it must be a function
     with page.expect_request("**/GetStatus"):
         page.evaluate(hide, False)
     expect(health(page)).to_have_text("Not known")
-    expect(page.locator(".old-mark").first).to_contain_text("As of")
+    expect(page.locator(".old-mark").first).to_contain_text(re.compile("As of .* Updating"))
     page.unroute("**/GetStatus")
+    page.clock.resume()
     expect(health(page)).to_have_text("Healthy")
 
 

@@ -195,6 +195,7 @@ async def test_a_namespace_is_closed_while_permissions_cannot_be_confirmed(clust
     assert "cannot confirm the permissions" in refusal.message
 
 
+@pytest.mark.extended
 @with_cluster(within_s=200)
 async def test_disks_are_full(cluster):
     client = await writer_of(cluster)
@@ -211,6 +212,7 @@ async def test_disks_are_full(cluster):
     assert await working(client) == EVERYTHING - {"write"}
 
 
+@pytest.mark.extended
 @with_cluster(within_s=200)
 async def test_most_disks_hang(cluster):
     client = await writer_of(cluster)
@@ -224,6 +226,7 @@ async def test_most_disks_hang(cluster):
     assert "ANY" in await working(client)
 
 
+@pytest.mark.extended
 @with_cluster(within_s=200)
 async def test_a_source_is_fenced_and_then_loses_its_quorum(cluster):
     pair = await pair_in(cluster, eviction="noevict")
