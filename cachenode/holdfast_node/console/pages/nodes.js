@@ -40,7 +40,7 @@ import { RecentEvents } from "./events.js";
 // A chart has this many colours.
 const CHARTED_NODES_MAX = 8;
 const CELL_MAX = 20;
-const FROM_PLACEMENT = "Cordons, drains and weights";
+const FROM_PLACEMENT = "Cordons, drains, weights and warnings of full memory";
 
 const dataOf = ({ uncountedShards, bytes }) =>
   uncountedShards && !bytes ? UNKNOWN : atLeast(uncountedShards, format.bytes(bytes));
@@ -187,11 +187,13 @@ function Charts({ nodes, points }) {
   return html`<div class="columns">${chart("Leaders", "leaders", wholeOnly)}${chart("Load", "load", format.percent)}</div>`;
 }
 
+const isOfNode = (finding) => finding.node && !finding.group;
+
 function AllNodes() {
   const query = useStatus();
   const points = useLastHour(useHistory(query, pointOf), sampledPointOf);
   const content = (status) => html`
-    <${OwnFindings} status=${status} concerns=${(finding) => finding.node && !finding.group} />
+    <${OwnFindings} status=${status} concerns=${isOfNode} isAlike=${isOfNode} />
     <${PlacementProblem} status=${status} what=${FROM_PLACEMENT} />
     <${Summary} status=${status} />
     <${Hosts} status=${status} />
@@ -226,12 +228,15 @@ function factsOf(node, status) {
 
 function commandsOf(node, status) {
   const removal = ["Remove it from the cluster", `node remove ${node.id}`];
+  const showing = ["Show it with its replicas", `node show ${node.id}`];
+  // The other commands need the placement group.
+  if (status.placementProblem) return [showing];
   if (node.expected) return [removal];
   const isHeld = node.draining || isCordoned(node, status);
   // An address comes from a node, and must not put anything else into a command line.
   const host = /^\w[\w.:-]*$/.test(hostOf(node)) && hostsOf(status.nodes).length > 1 && hostOf(node);
   return [
-    ["Show it with its replicas", `node show ${node.id}`],
+    showing,
     isHeld
       ? ["Let it have replicas again", `node uncordon ${node.id}`]
       : ["Keep the planner away during a restart", `node cordon ${node.id} --for 10m`],
@@ -250,7 +255,7 @@ function NodeDetails({ status, node, points }) {
       <${Chart} label=${label} points=${points} series=${[{ label, field }]} write=${write} max=${max} height=${140} />
     <//>`;
   return html`
-    <${OwnFindings} status=${status} concerns=${(finding) => finding.node === node.id} />
+    <${OwnFindings} status=${status} concerns=${(finding) => finding.node === node.id} isAlike=${(finding) => finding.node} />
     <${PlacementProblem} status=${status} what=${FROM_PLACEMENT} />
     <${Stats}>
       <${Stat} label="Leaders" value=${format.count(leadersOf(node))} hint="Of ${format.plural(node.replicas, "replica")}" />
