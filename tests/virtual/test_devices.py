@@ -65,6 +65,11 @@ async def test_a_page_that_no_response_has_given_is_refused(cluster, is_hashed):
             with pytest.raises(grpc.aio.AioRpcError, match="page: is not the `next` of a page"):
                 await getattr(stub, method)(request(namespace="lamps", page=page))
 
+    with pytest.raises(grpc.aio.AioRpcError, match="page: is not the `next` of a page of this search"):
+        await stub.List(pb.DevicesListRequest(namespace="lamps", labels={"site": "oslo"}, page=first.next))
+    with pytest.raises(grpc.aio.AioRpcError, match="page: is not the `next` of a page of this search"):
+        await stub.Count(pb.DevicesCountRequest(namespace="lamps", page=first.next))
+
     rest = await stub.List(pb.DevicesListRequest(namespace="lamps", page=first.next))
     assert sorted(each.device for each in (*first.documents, *rest.documents)) == ["a", "b", "c"]
     assert (await stub.Count(pb.DevicesCountRequest(namespace="lamps", page=b"\0", until=b""))).total == 3

@@ -6,10 +6,11 @@ from contextlib import aclosing
 from functools import partial
 
 from holdfast._shared.device_rules import DeviceRules
-from holdfast._shared.documents import gate, paging
+from holdfast._shared.documents import gate
 from holdfast._shared.documents.groups import Groups, GroupStore
 from holdfast._shared.documents.inputs import Inputs
 from holdfast._shared.documents.listing import check_finalized
+from holdfast._shared.documents.paging import Paging
 from holdfast._shared.documents.selection import Selection
 from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
@@ -126,7 +127,10 @@ class Methods:
         _check_survey(request)
         store, selector = self._store, await self._selector(request)
         tally, following = selector.survey.tally, b""
-        steps = selector.read(paging.places_of(store, request), lambda: request.limit - len(tally.devices))
+        paging = Paging(
+            store, request, pb.RolloutsSurveyRequest(name=request.name, outcomes=request.outcomes)
+        )
+        steps = selector.read(paging.places(), lambda: request.limit - len(tally.devices))
         async with aclosing(steps):
             async for documents, following in steps:  # noqa: B007 - the last one is the page's `next`
                 for document in documents:
@@ -136,9 +140,8 @@ class Methods:
                     break
         if not selector.is_by_names:  # those that this node has judged came after their shard's
             tally.devices.sort(key=lambda each: store.place_of(each.device.encode()))
-        following = paging.next_for(store, request, following)
         return pb.RolloutsSurveyResponse(
-            **tally.fields(), next=following, now_ms=store.now_ms, stands=selector.stands
+            **tally.fields(), next=paging.next_at(following), now_ms=store.now_ms, stands=selector.stands
         )
 
     async def _selector(self, request: pb.RolloutsSurveyRequest) -> Selector:

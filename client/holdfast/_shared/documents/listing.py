@@ -5,9 +5,10 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, Final
 
-from holdfast._shared.documents import gate, paging, rows
+from holdfast._shared.documents import gate, rows
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.exporting import line_of_stored
+from holdfast._shared.documents.paging import Paging
 from holdfast._shared.documents.search import Search, Tally
 from holdfast._shared.documents.selection import WITH_DELETED_ROWS, Selection
 from holdfast._shared.documents.store import Store, shown
@@ -83,9 +84,10 @@ async def find(store: Store, request: pb.DevicesFindRequest) -> pb.DevicesFindRe
         query.selection.deleted_rows = WITH_DELETED_ROWS  # their versions keep older rows from returning
     search = await _search_of(store, query)
     keys = SCAN_KEYS if search.selection.is_open else SEARCH_KEYS
-    with Walk(store, query, search, paging.places_of(store, request), keys) as walk:
+    paging = Paging(store, request, pb.DevicesFindRequest(selection=request.selection))
+    with Walk(store, query, search, paging.places(), keys) as walk:
         response = await _page_of(store, request, walk)
-    response.next = paging.next_for(store, request, response.next)
+    response.next = paging.next_at(response.next)
     return response
 
 
@@ -134,7 +136,8 @@ async def list_page(store: Store, request: pb.DevicesListRequest) -> pb.DevicesL
 
 async def count(store: Store, request: pb.DevicesCountRequest) -> pb.DevicesCountResponse:
     search = await _search_of(store, query := DeviceSearch(selection=request.selection, by=request.by))
-    whole, tally, following = paging.places_of(store, request), Tally(), b""
+    paging = Paging(store, request, pb.DevicesCountRequest(selection=request.selection, by=request.by))
+    whole, tally, following = paging.places(), Tally(), b""
 
     async def count_in(places: KeyRange) -> None:
         nonlocal following
@@ -154,5 +157,5 @@ async def count(store: Store, request: pb.DevicesCountRequest) -> pb.DevicesCoun
         message = f"the deadline passed at a count of {tally.total}: give it more time, or set `paged`"
         raise error(Reason.DEADLINE, message) from None
     response = tally.message()
-    response.next = paging.next_for(store, request, following)
+    response.next = paging.next_at(following)
     return response
