@@ -17,10 +17,21 @@ from holdfast_node.limits import SCAN_ITEMS_MAX
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import cluster
 from holdfast_node.requests.call import Call
+from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.guards import Guards
 
 _KEEPING: Final = (Namespace.EVICTION_UNSPECIFIED, Namespace.EVICTION_NOEVICT)
+
+
+def evicts_devices(namespace: str) -> HoldfastError:
+    """Returns the error for a call about devices in a namespace that evicts keys."""
+    return invalid(
+        "namespace",
+        f"{namespace} evicts keys, so it would lose devices. Name one with EVICTION_NOEVICT, make one with"
+        " `holdfast namespace create NAME --hashed --noevict`, or run"
+        f" `holdfast namespace set {namespace} --noevict`",
+    )
 
 
 def device_guards(core: NodeCore, store_of: Callable[[str, Call], ClusterStore]) -> Guards:

@@ -27,6 +27,7 @@ from holdfast_node.cache.policy import NO_MIRROR, Mirror
 from holdfast_node.devices import levels, operations, redaction, repeats, reserved_keys
 from holdfast_node.devices.fleet_watch import watch_fleet
 from holdfast_node.devices.group_store import ClusterGroupStore, GroupKeeper
+from holdfast_node.devices.guards import evicts_devices
 from holdfast_node.devices.history import device_history
 from holdfast_node.devices.permissions import authorize, only_observes
 from holdfast_node.devices.rules import RuleKeeper
@@ -36,7 +37,6 @@ from holdfast_node.devices.versions import VersionCopies
 from holdfast_node.devices.writer import DeviceWriter
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
-from holdfast_node.requests import messages
 from holdfast_node.requests.admission import Queue, Ticket
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.caller import OWN_CREDENTIALS, Caller
@@ -176,11 +176,7 @@ class DevicesService:
         """Raises INVALID if the namespace cannot hold devices."""
         space = self._core.namespaces.get(namespace)
         if space is not None and space.eviction.evicts:
-            raise messages.invalid(
-                "namespace",
-                f"{namespace} evicts keys, so it would lose devices: name their namespace, make one with"
-                " `holdfast namespace create fleet --hashed --noevict`, or use `namespace set --noevict`",
-            )
+            raise evicts_devices(namespace)
 
     def _authorize(self, call: Call, method: str, request: Any) -> bool:
         """Authorizes a call, and returns whether the caller is admitted only as the device.

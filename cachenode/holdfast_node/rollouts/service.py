@@ -20,6 +20,7 @@ from holdfast.v1 import rollouts_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.cache.policy import NO_MIRROR
+from holdfast_node.devices.guards import evicts_devices
 from holdfast_node.devices.store import ClusterStore
 from holdfast_node.devices.writer import DeviceWriter
 from holdfast_node.jobs.listing import read_jobs
@@ -128,8 +129,10 @@ class RolloutsService:
         space = self._core.namespaces.get(namespace)
         if not is_primary:
             raise error(Reason.READ_ONLY, (space.mirror if space else NO_MIRROR).refusal_text())
-        if namespace == JOBS_NAMESPACE or (space is not None and space.eviction.evicts):
+        if namespace == JOBS_NAMESPACE:
             raise messages.invalid("namespace", f"{namespace} cannot have devices: use the fleet's namespace")
+        if space is not None and space.eviction.evicts:
+            raise evicts_devices(namespace)
 
     async def _prepare(self, call: Call, dry_run: bool) -> int:
         """Creates the namespace of jobs, and waits until this node knows it. This is `Host.prepare`."""

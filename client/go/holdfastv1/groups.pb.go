@@ -264,7 +264,7 @@ func (x *DeviceGroupDifference) GetRollout() *Rollout {
 
 type GroupsListRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace. Default: "default".
+	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
 	Namespace     string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -354,7 +354,7 @@ func (x *GroupsListResponse) GetGroups() []*DeviceGroup {
 
 type GroupsGetRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace. Default: "default".
+	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The group's name. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -453,12 +453,13 @@ func (x *GroupsGetResponse) GetGroup() *DeviceGroup {
 
 type GroupsApplyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace. Default: "default".
+	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The groups as they should be. A group loses the values that are not given here. New ones are created in this order.
 	Groups []*DeviceGroup `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
 	// The canary, the rate and the other rules of the rollouts. Leave out `desired`, `selection`, `devices`, `standing`,
 	// `group` and `priority`. With a canary of 100 %, the values count at once. Only then can a priority be changed.
+	// Otherwise the values are listed in DeviceGroup.candidates until their rollout has ended.
 	Stages *RolloutPlan `protobuf:"bytes,3,opt,name=stages,proto3" json:"stages,omitempty"`
 	// Also delete the groups that are not given.
 	Prune bool `protobuf:"varint,4,opt,name=prune,proto3" json:"prune,omitempty"`
@@ -599,7 +600,7 @@ func (x *GroupsApplyResponse) GetUnchanged() uint32 {
 
 type GroupsDeleteRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace. Default: "default".
+	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// It may also name a group that the namespace does not know, whose values devices have kept, as after an import.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`

@@ -4486,7 +4486,8 @@ type Namespace struct {
 	// The memory budget of each shard, in bytes. Each key counts as len(key) + len(value) + 64. If 0, the default is
 	// used.
 	BudgetBytes uint64 `protobuf:"varint,2,opt,name=budget_bytes,json=budgetBytes,proto3" json:"budget_bytes,omitempty"`
-	// What a full shard does. Default: CLOCK if `eviction_policy` names a policy, and otherwise EXPIRING.
+	// What a full shard does. Default: CLOCK if `eviction_policy` names a policy, and otherwise EXPIRING. A namespace
+	// for devices needs NOEVICT.
 	Eviction Namespace_Eviction `protobuf:"varint,3,opt,name=eviction,proto3,enum=holdfast.v1.Namespace_Eviction" json:"eviction,omitempty"`
 	// If true, a read never returns a key that has expired according to the answering replica's clock.
 	StrictTtl bool `protobuf:"varint,4,opt,name=strict_ttl,json=strictTtl,proto3" json:"strict_ttl,omitempty"`

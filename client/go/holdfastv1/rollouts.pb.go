@@ -582,7 +582,7 @@ func (x *RolloutDevice) GetVerdict() string {
 
 type RolloutsStartRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace. Default: "default".
+	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// Follows the same rules as a namespace name.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -719,7 +719,7 @@ func (x *RolloutsStartResponse) GetRollout() *Rollout {
 
 type RolloutsGetRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace. Default: "default".
+	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The rollout's name. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -818,7 +818,7 @@ func (x *RolloutsGetResponse) GetRollout() *Rollout {
 
 type RolloutsListRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace. Default: "default".
+	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// Ignore `namespace`, and list the rollouts of every namespace on which the caller has ADMIN.
 	AllNamespaces bool `protobuf:"varint,2,opt,name=all_namespaces,json=allNamespaces,proto3" json:"all_namespaces,omitempty"`
@@ -926,7 +926,7 @@ func (x *RolloutsListResponse) GetRollouts() []*Rollout {
 
 type RolloutsChangeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace. Default: "default".
+	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The rollout's name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -1044,7 +1044,7 @@ func (x *RolloutsChangeResponse) GetRollout() *Rollout {
 
 type RolloutsExcuseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace. Default: "default".
+	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The rollout's name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -1152,7 +1152,7 @@ func (x *RolloutsExcuseResponse) GetDevices() []*RolloutDevice {
 
 type RolloutsSurveyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace. Default: "default".
+	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The rollout's name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -1399,7 +1399,7 @@ func (x *RolloutsSurveyResponse) GetStands() bool {
 // Internal: see Rollouts.Step.
 type RolloutsStepRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The namespace. Default: "default".
+	// The namespace. Default: the metadata `holdfast-namespace`, or else "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The rollout's name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`

@@ -1274,7 +1274,9 @@ Global___ScanRequest: _TypeAlias = ScanRequest  # noqa: Y015
 
 @_typing.final
 class Scan(_message.Message):
-    """Reads one page of keys from one shard, in key order. A hashed namespace is ordered by place instead (see Places):
+    """Reads one page of keys, in key order. A page never spans shards, but its `next` leads to the following one.
+
+    A hashed namespace is ordered by place instead (see Places):
     units are sorted by their hash, and the keys within a unit by key. There, a range that spans several units has to be
     searched for among all keys of the shard. Such a page also ends after 2000 examined keys, so it may be short or even
     empty and still have a `next`.

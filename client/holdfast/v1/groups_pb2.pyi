@@ -150,7 +150,7 @@ class GroupsListRequest(_message.Message):
 
     NAMESPACE_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
-    """The namespace. Default: "default"."""
+    """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     def __init__(
         self,
         *,
@@ -193,7 +193,7 @@ class GroupsGetRequest(_message.Message):
     NAMESPACE_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
-    """The namespace. Default: "default"."""
+    """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     name: _builtins.str
     """The group's name. Required."""
     def __init__(
@@ -243,7 +243,7 @@ class GroupsApplyRequest(_message.Message):
     DRY_RUN_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
-    """The namespace. Default: "default"."""
+    """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     prune: _builtins.bool
     """Also delete the groups that are not given."""
     dry_run: _builtins.bool
@@ -260,6 +260,7 @@ class GroupsApplyRequest(_message.Message):
     def stages(self) -> _rollouts_pb2.RolloutPlan:
         """The canary, the rate and the other rules of the rollouts. Leave out `desired`, `selection`, `devices`, `standing`,
         `group` and `priority`. With a canary of 100 %, the values count at once. Only then can a priority be changed.
+        Otherwise the values are listed in DeviceGroup.candidates until their rollout has ended.
         """
 
     def __init__(
@@ -315,7 +316,7 @@ class GroupsDeleteRequest(_message.Message):
     DRY_RUN_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
-    """The namespace. Default: "default"."""
+    """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     name: _builtins.str
     """It may also name a group that the namespace does not know, whose values devices have kept, as after an import."""
     dry_run: _builtins.bool

@@ -2461,7 +2461,9 @@ class Namespace(_message.Message):
     used.
     """
     eviction: Global___Namespace.Eviction.ValueType
-    """What a full shard does. Default: CLOCK if `eviction_policy` names a policy, and otherwise EXPIRING."""
+    """What a full shard does. Default: CLOCK if `eviction_policy` names a policy, and otherwise EXPIRING. A namespace
+    for devices needs NOEVICT.
+    """
     strict_ttl: _builtins.bool
     """If true, a read never returns a key that has expired according to the answering replica's clock."""
     replicas: _builtins.int

@@ -350,7 +350,7 @@ class RolloutsStartRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     ALL_DEVICES_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
-    """The namespace. Default: "default"."""
+    """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     name: _builtins.str
     """Follows the same rules as a namespace name."""
     dry_run: _builtins.bool
@@ -414,7 +414,7 @@ class RolloutsGetRequest(_message.Message):
     NAMESPACE_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
-    """The namespace. Default: "default"."""
+    """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     name: _builtins.str
     """The rollout's name. Required."""
     def __init__(
@@ -461,7 +461,7 @@ class RolloutsListRequest(_message.Message):
     ALL_NAMESPACES_FIELD_NUMBER: _builtins.int
     LIMIT_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
-    """The namespace. Default: "default"."""
+    """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     all_namespaces: _builtins.bool
     """Ignore `namespace`, and list the rollouts of every namespace on which the caller has ADMIN."""
     limit: _builtins.int
@@ -545,7 +545,7 @@ class RolloutsChangeRequest(_message.Message):
     ACTION_FIELD_NUMBER: _builtins.int
     IF_CREATED_MS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
-    """The namespace. Default: "default"."""
+    """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     name: _builtins.str
     """The rollout's name. Required."""
     action: Global___RolloutsChangeRequest.Action.ValueType
@@ -602,7 +602,7 @@ class RolloutsExcuseRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     DEVICES_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
-    """The namespace. Default: "default"."""
+    """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     name: _builtins.str
     """The rollout's name. Required."""
     @_builtins.property
@@ -660,7 +660,7 @@ class RolloutsSurveyRequest(_message.Message):
     ONLY_MARKED_FIELD_NUMBER: _builtins.int
     DEVICES_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
-    """The namespace. Default: "default"."""
+    """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     name: _builtins.str
     """The rollout's name. Required."""
     limit: _builtins.int
@@ -830,7 +830,7 @@ class RolloutsStepRequest(_message.Message):
     ID_FIELD_NUMBER: _builtins.int
     STEP_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
-    """The namespace. Default: "default"."""
+    """The namespace. Default: the metadata `holdfast-namespace`, or else "default"."""
     name: _builtins.str
     """The rollout's name. Required."""
     id: _builtins.str
