@@ -1,9 +1,11 @@
 """One browser for all tests, and real nodes that the tests of a file share."""
 
 import pytest
+from playwright.sync_api import expect
 
 from tests.console.browser import chromium, launched, new_page
 from tests.console.cluster import RightsCluster, WebCluster, started
+from tests.console.fleet_node import FleetNode
 
 
 # Not for the session: while Playwright runs, no other test can start an event loop in this thread.
@@ -41,3 +43,31 @@ def cluster(shared_cluster):
 def rights_cluster(tmp_path_factory):
     with started(RightsCluster(tmp_path_factory.mktemp("rights"))) as running:
         yield running
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with started(FleetNode(tmp_path_factory.mktemp("fleet"))) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def tab(browser):
+    opened, problems = new_page(browser)
+    yield opened, problems
+    opened.close()
+
+
+@pytest.fixture
+def shared_page(tab):
+    """The tests share a tab, because the console takes long to load. Each finds it empty and locked."""
+    opened, problems = tab
+    yield opened
+    opened.unroute_all(behavior="ignoreErrors")
+    opened.evaluate("location.hash = '#/none'")
+    expect(opened.get_by_text("No such page")).to_be_attached()
+    for lock in opened.get_by_role("button", name="Unlocked").all():
+        lock.press("Enter")
+    found = problems.copy()
+    problems.clear()
+    assert found == []

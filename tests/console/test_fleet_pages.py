@@ -1,90 +1,31 @@
-"""The pages of devices, rollouts, keys, jobs and users, on a real node."""
+"""The pages of devices and keys, on a real node."""
 
 import base64
 import json
 import random
 import re
 import subprocess
-from contextlib import contextmanager
 from pathlib import Path
-from urllib.error import HTTPError
 from urllib.parse import quote
 
 import holdfast_node
-import msgspec
 import pytest
-from holdfast._shared.documents.connections import RUN
-from holdfast._shared.documents.store import BRIDGE_KEY
-from holdfast._shared.job_keys import JOBS_NAMESPACE, STATUSES
-from holdfast._shared.jobs.records import Progress, Status
 from holdfast.django import _globs
 from playwright.sync_api import expect
 
-from tests.console.browser import check_accessibility, new_page, unlock
-from tests.console.cluster import started
-from tests.console.fleet_node import FleetNode, b64
+from tests.console.browser import DESKTOP, PHONE, check_accessibility, unlock
+from tests.console.fleet_node import b64
+from tests.console.steps import MARKUP, held_call, press, row, search
 from tests.device_names import NAMES
 
 pytestmark = pytest.mark.slow
 
 BIG = 2**63 - 1
-MARKUP = "<img src=x onerror=alert(1)>'\"&"
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    with started(FleetNode(tmp_path_factory.mktemp("fleet"))) as running:
-        yield running
-
-
-@pytest.fixture(scope="module")
-def tab(browser):
-    opened, problems = new_page(browser)
-    yield opened, problems
-    opened.close()
 
 
 @pytest.fixture
-def page(tab):
-    """The tests share a tab, because the console takes long to load. Each finds it empty and locked."""
-    opened, problems = tab
-    yield opened
-    opened.unroute_all(behavior="ignoreErrors")
-    opened.evaluate("location.hash = '#/none'")
-    expect(opened.get_by_text("No such page")).to_be_attached()
-    for lock in opened.get_by_role("button", name="Unlocked").all():
-        lock.press("Enter")
-    found = problems.copy()
-    problems.clear()
-    assert found == []
-
-
-def row(page, table, text):
-    return page.get_by_role("table", name=table).get_by_role("row").filter(has_text=text)
-
-
-def press(page, name):
-    page.get_by_role("button", name=name, exact=True).press("Enter")
-
-
-def search(page, text):
-    page.get_by_label("or its beginning").fill(text)
-    page.keyboard.press("Enter")
-
-
-@contextmanager
-def held_call(page, method):
-    """The block ends when the page has called the method. That call waits until its route is continued."""
-    routes = []
-
-    def hold(route):
-        routes.append(route)
-        page.evaluate("window.isHeld = true")
-
-    page.evaluate("window.isHeld = false")
-    page.route(f"**/*.{method}", hold, times=1)
-    yield routes
-    page.wait_for_function("() => window.isHeld")
+def page(shared_page):
+    return shared_page
 
 
 def words_of_command(page):
@@ -128,6 +69,61 @@ def test_devices_are_found_by_name_part_and_condition(page, node):
     page.goto(node.url("devices?prefix=MP-129%20"))
     press(page, "Search inside names, in any case")
     expect(page.get_by_role("table", name="Similar names").get_by_role("link")).to_have_text(["pump-129"])
+
+
+def test_a_label_is_found_as_it_is_shown_and_the_way_back_keeps_the_search(page, node):
+    """In either input. A device that has such a name is still found by it."""
+    node.update("north", labels={"site": "oslo"})
+    node.update("site=rome", labels={"site": "rome"})
+    links = page.get_by_role("table", name="Devices").get_by_role("link")
+    condition = page.get_by_label("Condition", exact=True)
+    for field in (condition, page.get_by_label("or its beginning")):
+        page.goto(node.url("devices?namespace=fleet&prefix=site%3Drome"))
+        expect(links).to_have_text(["site=rome"])
+        page.get_by_label("or its beginning").fill("")
+        field.fill("site=oslo")
+        page.keyboard.press("Enter")
+        expect(links).to_have_text(["north"])
+        expect(condition).to_have_value('labels/site = "oslo"')
+
+    links.click()
+    page.locator(".page-parent").click()
+    expect(condition).to_have_value('labels/site = "oslo"')
+    expect(links).to_have_text(["north"])
+
+
+def test_a_sort_covers_all_devices_and_says_so_until_it_does(page, node):
+    """The two that were heard are the last that the cluster lists. Its pages are made short."""
+    node.run("namespace create sorted --noevict --replicas 1")
+    for number in range(30):
+        section = {"desired" if number < 28 else "reported": '{"level": 1}'}
+        node.call("Devices/Update", namespace="sorted", device=f"d{number:02}", **section)
+    page.goto(node.url("devices?namespace=sorted"))
+    links = page.get_by_role("table", name="Devices").get_by_role("link")
+    expect(links).to_have_count(25)
+    held = []
+
+    def shorten(route):
+        request = route.request.post_data_json
+        if "page" in request:
+            held.append(route)
+            page.evaluate("window.isHeld = true")
+        else:
+            route.continue_(post_data=json.dumps(request | {"limit": 26}))
+
+    page.evaluate("window.isHeld = false")
+    page.route("**/*.Devices/Find", shorten)
+    press(page, "Last contact")
+    expect(page.get_by_text("Only 26 devices have been read so far")).to_be_visible()
+    page.wait_for_function("() => window.isHeld")
+    held[0].continue_()
+    expect(page.get_by_role("status").filter(has_text="30 devices, as of")).to_be_visible()
+    expect(page.get_by_text("The order is not final")).to_be_hidden()
+
+    page.unroute_all()
+    press(page, "Last contact")
+    expect(links.first).to_have_text(re.compile("d2[89]"))
+    assert set(links.all_inner_texts()[:2]) == {"d28", "d29"}
 
 
 def test_odd_names_of_devices_survive_link_and_command(page, node):
@@ -289,6 +285,54 @@ def test_an_own_value_and_an_unset_field_are_given_back_to_the_group(page, node)
     assert node.desired("member-1") == {"tz": "rome", "hz": 50, "dim": 1}
 
 
+def test_a_reset_can_be_compared_after_a_conflict_and_tells_another_result(page, node):
+    """On a phone its button leaves the field's name free. The group changes after the dialog's last check."""
+    field, dialog = "a_very_long_name_of_a_setting_that_fills_the_whole_line", page.get_by_role("dialog")
+    group = {"name": "racer", "selection": {"prefix": "racer-"}}
+    node.apply(group | {"values": {field: 3, "fan": 3}})
+    node.update("racer-1", desired={field: 7, "fan": 7})
+    page.goto(node.device_url("racer-1"))
+    page.set_viewport_size(PHONE)
+    name = row(page, "Fields", field).get_by_text(field).bounding_box()
+    button = page.get_by_role("button", name=f"Reset {field}").bounding_box()
+    page.set_viewport_size(DESKTOP)
+    assert name["x"] + name["width"] <= button["x"]
+
+    unlock(page)
+    press(page, f"Reset {field}")
+    node.update("racer-1", desired={field: 8})
+    press(page, "Reset")
+    expect(dialog).to_contain_text("Nothing was changed")
+    press(page, "Show what a reset does now")
+    expect(dialog).to_contain_text(re.compile(r"Now 8\s*New 3"))
+    press(page, "Reset")
+    expect(dialog).to_be_hidden()
+    assert node.desired("racer-1") == {field: 3, "fan": 7}
+
+    press(page, "Reset fan")
+    with held_call(page, "Devices/Update") as held:
+        press(page, "Reset")
+    node.apply(group | {"values": {field: 3}})
+    held[0].continue_()
+    expect(dialog).to_contain_text(re.compile(r"another result.*Was 7\s*Now not set", re.DOTALL))
+    assert node.desired("racer-1") == {field: 3}
+
+
+def test_two_quick_saves_do_not_conflict(page, node):
+    """The page has not read the first when the second dialog opens."""
+    node.update("quick", desired={"first": 0, "second": 0})
+    page.goto(node.device_url("quick"))
+    unlock(page)
+    expect(row(page, "Fields", "first")).to_be_visible()
+    page.route("**/*.Devices/Get", lambda route: route.abort())
+    for field in ("first", "second"):
+        press(page, f"Change {field}")
+        page.get_by_label("Value").fill("1")
+        press(page, "Save")
+        expect(page.get_by_role("dialog")).to_be_hidden()
+    assert node.desired("quick") == {"first": 1, "second": 1}
+
+
 def test_a_change_does_not_overwrite_that_of_somebody_else(page, node):
     """It is refused until the user has compared. What the user typed stays."""
     node.update("shared", desired={"level": 1})
@@ -306,104 +350,6 @@ def test_a_change_does_not_overwrite_that_of_somebody_else(page, node):
     expect(row(page, "History", re.compile(r"level desired\s*3\s*2"))).to_be_visible()
 
 
-def test_a_rollout_is_steered_and_a_bad_one_stops(page, node):
-    """Looking at its canary is no fetch. A job that no worker can run still shows its lag."""
-    node.update("canary", reported={"firmware": "1"})
-    node.run("rollout start bad firmware=2.6.0 --device canary --deadline 100ms -n fleet")
-    page.goto(node.url("rollouts"))
-    page.get_by_role("link", name="bad", exact=True).click()
-    expect(page.get_by_role("img", name="unknown 1")).to_be_visible()
-    unlock(page)
-    for action, state in (("Pause", "paused"), ("Resume", "running")):
-        press(page, action)
-        page.get_by_role("dialog").get_by_role("button", name=action).click()
-        expect(page.locator(".page-title .badge")).to_have_text(state)
-
-    node.run("write-behind create notes --prefix note/ --table notes -n cache --no-wait")
-    node.put(b"note/1", b"")
-    page.goto(node.url("jobs"))
-    expect(row(page, "Jobs", "cache/notes").locator("[data-label=Lag]")).to_contain_text(
-        re.compile(r"\d m?s")
-    )
-    expect(row(page, "Jobs", "fleet/bad")).to_contain_text("rollout")
-    expect(row(page, "Workers", "rollout")).to_be_visible()
-    page.goto(node.device_url("canary"))
-    expect(page.get_by_text("A rollout waits for this device")).to_be_visible()
-    assert node.document("canary")["unfetched"]
-    expect(row(page, "History", "desired")).to_contain_text("rollout bad")
-    press(page, "Change firmware")
-    expect(page.get_by_role("dialog")).to_contain_text("The rollout bad has set this")
-
-    page.goto(node.url("rollouts?namespace=fleet&name=bad"))
-    expect(page.get_by_role("img", name="Devices over time")).to_be_visible()
-    node.call("Devices/Sync", namespace="fleet", device="canary")
-    expect(page.get_by_text("It has aborted by itself")).to_be_visible()
-    expect(row(page, "Devices", "canary")).to_contain_text("silent since it fetched")
-    check_accessibility(page)
-
-    node.run("rollout start unwanted level=1 --device canary -n fleet")
-    page.goto(node.url("rollouts?namespace=fleet&name=unwanted"))
-    press(page, "Abort")
-    page.get_by_role("dialog").get_by_role("button", name="Abort").click()
-    expect(page.locator(".page-title .badge")).to_have_text("aborted")
-    page.goto(node.url("jobs"))
-    expect(row(page, "Jobs", "fleet/bad").locator(".badge")).to_have_text("ended")
-
-
-def test_a_job_that_can_store_wrong_rows_is_marked(page, node):
-    """The status is written as a worker does for a job of 0.3.0."""
-    node.run("write-behind create old --prefix old/ --table old -n cache --no-wait")
-    page.goto(node.url("jobs"))
-    expect(row(page, "Jobs", "cache/old").locator(".badge")).to_have_text(["waiting"])
-
-    progress = Progress(details={"unsafe": ["a removal cascades into table orders", MARKUP]})
-    status = Status(phase="running", generation=1, worker="w", since_ms=0, updated_ms=0, progress=progress)
-    node.put(f"{STATUSES}cache/old".encode(), msgspec.json.encode(status), JOBS_NAMESPACE)
-    page.reload()
-    expect(row(page, "Jobs", "cache/old").locator(".badge")).to_have_text(["waiting", "unsafe"])
-    expect(row(page, "Jobs", "cache/old")).to_contain_text(f"cascades into table orders. {MARKUP}")
-    check_accessibility(page)
-
-
-def test_a_rollout_is_steered_only_as_the_user_has_seen_it(page, node):
-    """A double click does not answer the next question too. A dialog follows what happens meanwhile."""
-    node.update("twice", reported={"level": 0})
-    node.run("rollout start twice level=1 --device twice -n fleet")
-    page.goto(node.url("rollouts?namespace=fleet&name=twice"))
-    press(page, "Pause")
-    press(page, "Unlock for 5 minutes")
-    confirm = page.get_by_role("dialog").get_by_role("button", name="Pause")
-    sent = []
-    page.on("request", lambda request: request.url.endswith("Rollouts/Change") and sent.append(request))
-    confirm.dispatch_event("click", {"detail": 2})
-    node.call("Rollouts/Change", namespace="fleet", name="twice", action="ACTION_PAUSE")
-    expect(page.get_by_text("It is paused now")).to_be_visible()
-    expect(confirm).to_be_disabled()
-    assert sent == []
-
-
-def test_a_change_gets_a_minute_and_stays_in_doubt_after_a_later_refusal(page, node):
-    node.update("doubt", reported={"level": 0})
-    node.run("rollout start doubt level=1 --device doubt -n fleet")
-    page.goto(node.url("rollouts?namespace=fleet&name=doubt"))
-    press(page, "Pause")
-    press(page, "Unlock for 5 minutes")
-    dialog, timeouts = page.get_by_role("dialog"), []
-    codes = iter([(503, "unavailable"), (403, "permission_denied")])
-
-    def answer_as_a_proxy(route):
-        timeouts.append(route.request.headers["connect-timeout-ms"])
-        status, code = next(codes)
-        route.fulfill(status=status, json={"code": code, "message": f"the proxy says {status}"})
-
-    page.route("**/*.Rollouts/Change", answer_as_a_proxy)
-    for status in (503, 403):
-        dialog.get_by_role("button", name="Pause").click()
-        expect(dialog).to_contain_text(re.compile(f"may or may not.*proxy says {status}", re.DOTALL))
-    assert timeouts == ["60000", "60000"]
-    node.run("rollout pause doubt -n fleet")  # or its worker would go on reading while later tests count gets
-
-
 def test_a_deletion_that_the_browser_sends_twice_succeeds(page, node):
     node.put(b"resent", b"1")
     page.goto(node.url("keys?namespace=cache&key=resent"))
@@ -412,96 +358,6 @@ def test_a_deletion_that_the_browser_sends_twice_succeeds(page, node):
     page.route("**/*.Cache/Txn", lambda route: route.fetch() and route.fulfill(response=route.fetch()))
     page.get_by_role("dialog").get_by_role("button", name="Delete").click()
     expect(page.get_by_role("dialog")).to_be_hidden()
-
-
-def test_a_group_is_added_changed_and_deleted_after_a_look_at_the_difference(page, node):
-    """Its text stays text, and its numbers exact. The deletion is a rollout that stands, and is undone."""
-    for device, site in (("hall-1", MARKUP), ("hall-2", MARKUP), ("hall-3", "other")):
-        node.update(device, labels={"the.site": site})
-    values, dialog = {"serial": BIG, MARKUP: MARKUP}, page.get_by_role("dialog")
-    page.goto(node.url("groups?namespace=fleet"))
-    unlock(page)
-    press(page, "Add a group")
-    for label, text in (("Name", "hall"), ("Values", json.dumps(values)), ("Priority", "5")):
-        dialog.get_by_label(label, exact=True).fill(text)
-    dialog.get_by_label("Labels").fill(f"the.site={MARKUP}")
-    press(page, "At once")
-    check_accessibility(page)
-    press(page, "Show the difference")
-    expect(dialog).to_contain_text(re.compile(f"serial: not set → {BIG}.*at once for 2 members"))
-    assert node.synced("hall-1") == {}
-    press(page, "Apply")
-    expect(row(page, "Values", "serial")).to_contain_text(str(BIG))
-    assert (node.synced("hall-1"), node.synced("hall-3")) == (values, {})
-    expect(page.locator(".stat-value")).to_have_text(["2", "5"])
-
-    press(page, "Delete")
-    expect(dialog).to_contain_text(re.compile(f"2 members lose.*serial: {BIG} → removed"))
-    dialog.get_by_role("button", name="Delete").click()
-    expect(page.locator(".page-title .badge")).to_have_text("standing")
-    expect(page.locator(".page-header").get_by_role("button")).to_have_text(["Undo"])
-    assert node.desired("hall-1") == {}
-    press(page, "Undo")
-    dialog.get_by_role("button", name="Undo").click()
-    expect(dialog).to_be_hidden()
-    page.get_by_role("link", name="hall", exact=True).click()
-
-    press(page, "Change")
-    dialog.get_by_label("Values").fill('{"serial": 1}')
-    press(page, "Show the difference")
-    expect(dialog).to_contain_text(re.compile(f"serial: {BIG} → 1.*1% of 2 members"))
-    node.apply(node.group("hall") | {"values": values | {"theirs": 7}})
-    press(page, "Apply")
-    expect(dialog).to_contain_text(re.compile("Nothing was changed.*changed meanwhile"))
-    press(page, "Cancel")
-    press(page, "Show the difference")
-    expect(dialog).to_contain_text(re.compile("would overwrite.*theirs: 7 → removed"))
-    press(page, "Apply")
-    expect(row(page, "Candidates", "rollout")).to_contain_text("serial = 1")
-    assert json.loads(node.group("hall")["values"]) == values | {"theirs": 7}
-    expect(page.locator("main img")).to_have_count(0)
-    check_accessibility(page)
-    page.get_by_role("link", name="Show the members").click()
-    expect(page.get_by_role("table", name="Devices").get_by_role("link")).to_have_count(2)
-    page.go_back()
-    row(page, "Candidates", "rollout").get_by_role("link").click()
-    press(page, "Abort")
-    dialog.get_by_role("button", name="Abort").click()
-    expect(page.locator(".page-title .badge")).to_have_text("aborted")
-    # Its undo may wait for a report, and the worker would go on reading while later tests count gets.
-    node.run("job delete fleet/hall-2 --confirm hall-2")
-
-
-def test_a_change_that_stands_shows_its_rewriting_and_has_no_abort(page, node):
-    for number in range(3):
-        node.update(f"slow-{number}", reported={"level": 0})
-    node.run("rollout start slow level=1 --prefix slow- --standing --canary 100% --rate 0.001 -n fleet")
-    page.goto(node.url("rollouts?namespace=fleet&name=slow"))
-    expect(page.get_by_text(re.compile("[01] of 3 rewritten"))).to_be_visible()
-    expect(page.locator(".page-header").get_by_role("button")).to_have_text(["Pause", "Undo"])
-    check_accessibility(page)
-    node.run("rollout pause slow -n fleet")
-
-
-def test_a_withheld_default_is_shown_with_its_reason(page, node):
-    """The group is one of many, which the list shows in parts."""
-    node.run("namespace create many --noevict --replicas 1")
-    groups = [{"name": f"g{n}", "selection": {"prefix": f"{n}/"}, "values": '{"fan": 1}'} for n in range(60)]
-    node.call("Groups/Apply", namespace="many", groups=groups)
-    node.call("Devices/SetSchema", namespace="many", schema='{"maxProperties": 1}')
-    node.call("Devices/Update", namespace="many", device="59/full", desired='{"own": 1}')
-    page.goto(node.url("groups?namespace=many"))
-    expect(page.locator(".table-footer")).to_contain_text("50 of 60")
-    check_accessibility(page)
-    page.get_by_label("Name, prefix or label").fill("59/")
-    expect(page.get_by_role("table", name="Groups").get_by_role("link")).to_have_text(["g59"])
-    page.get_by_role("link", name="g59").click()
-    expect(row(page, "Default problems", "59/full")).to_contain_text("schema")
-    page.get_by_role("link", name="Search among them").click()
-    expect(page.get_by_role("checkbox", name="Default problems")).to_be_checked()
-    page.get_by_role("link", name="59/full").click()
-    expect(row(page, "Fields", "fan")).to_contain_text(re.compile("1 of group g59: withheld: .*schema"))
-    expect(page.get_by_role("button", name="Reset fan")).to_have_count(0)
 
 
 def test_a_namespace_that_takes_no_writes_offers_no_change(page, node):
@@ -617,6 +473,18 @@ def test_a_key_is_changed_and_deleted_only_as_it_was_seen(page, node):
     assert page.get_by_role("button", name="Delete").count() == 0
 
 
+def test_the_history_of_a_key_follows_its_time_to_live(page, node):
+    """Somebody else changes it, which leaves the revision. The way back keeps the search."""
+    node.put(b"touched", b"1", ttl_ms=3_600_000)
+    page.goto(node.url("keys?namespace=cache&prefix=touch"))
+    page.get_by_role("link", name="touched").click()
+    expect(row(page, "History", "put")).to_be_visible()
+    node.run("touch touched --ttl 2h -n cache")
+    expect(row(page, "History", "new time to live")).to_contain_text(re.compile(r"\d\d:\d\d:\d\d"))
+    page.locator(".page-parent").click()
+    expect(page.get_by_label("or its beginning")).to_have_value("touch")
+
+
 def test_patterns_match_as_those_of_redis(page, node):
     """The reference is the matcher of the Django backend. Many stars take no longer."""
     choose = random.Random(1).choices
@@ -672,54 +540,6 @@ def test_a_pattern_that_is_too_long_is_refused(page, node):
     expect(page.get_by_text("No key matches")).to_be_visible()
 
 
-def test_connections_are_shown_selected_and_forgotten_with_their_bridge(page, node):
-    """A rejection stays text. The page notices the end of the bridge, which changes no document."""
-    node.put(BRIDGE_KEY, RUN.pack(7), "fleet", ttl_ms=3_600_000)
-    notes = {"on": {"connected": True, "rejection": f"400 {MARKUP}"}, "off": {"connected": False}, "new": {}}
-    for name, note in notes.items():
-        node.update(f"linked-{name}", desired={"a": 1})
-        node.call("Devices/Update", namespace="fleet", device=f"linked-{name}", connection={"run": 7, **note})
-    page.goto(node.url("devices?namespace=fleet&prefix=linked-"))
-    expect(row(page, "Devices", "linked-off")).to_contain_text("disconnected")
-    page.get_by_label("Connection").select_option("last request rejected")
-    links = page.get_by_role("table", name="Devices").get_by_role("link")
-    expect(links).to_have_text(["linked-on"])
-    links.press("Enter")
-    expect(page.locator(".notice")).to_contain_text(MARKUP)
-    expect(page.locator(".facts .badge")).to_have_text("connected")
-    check_accessibility(page)
-    node.put(BRIDGE_KEY, RUN.pack(8), "fleet", ttl_ms=3_600_000)
-    expect(page.locator(".facts")).to_contain_text("unknown")
-
-
-def test_devices_that_keep_an_undone_value_are_named(page, node):
-    """The device hangs, so `undone` must not look like a success: on its page, and in the list."""
-    node.update("hung", reported={"gain": 1})
-    node.run("rollout start hangs gain=99 --device hung --deadline 2s -n fleet")
-    page.goto(node.url("rollouts?namespace=fleet&name=hangs"))
-    expect(page.get_by_role("img", name="unknown 1")).to_be_visible()
-    node.call("Devices/Sync", namespace="fleet", device="hung")
-    expect(page.locator(".page-title .badge")).to_have_text("aborted")
-    with pytest.raises(HTTPError) as refused:
-        node.call("Rollouts/Change", namespace="fleet", name="hangs", action="ACTION_UNDO", ifCreatedMs=1)
-    with refused.value as answer:
-        assert b"another rollout has the name hangs" in answer.read()
-    press(page, "Undo")
-    press(page, "Unlock for 5 minutes")
-    with page.expect_request("**/*.Rollouts/Change") as sent:
-        page.get_by_role("dialog").get_by_role("button", name="Undo").click()
-    assert int(sent.value.post_data_json["ifCreatedMs"]) > 1
-    expect(page.locator(".page-title .badge")).to_have_text(["undone", "1 kept"])
-    assert node.desired("hung") == {"gain": 1}
-    expect(page.get_by_text("1 device may still run a value that was taken back")).to_be_visible()
-    expect(row(page, "Devices", "hung")).to_contain_text("has not confirmed gain")
-    expect(page.locator(".legend .tone-info")).to_have_text("Unknown 1")
-    expect(page.locator(".legend .tone-ok")).to_have_count(0)
-    check_accessibility(page)
-    page.goto(node.url("rollouts"))
-    expect(row(page, "Rollouts", "hangs").locator(".badge")).to_have_text(["undone", "1 kept"])
-
-
 def test_a_device_says_what_is_unknown_removed_or_refused(page, node):
     node.update("copied", desired={"mode": 1}, reported={"mode": 1, "psk": 2})
     evidence = {"unconfirmed": ["/mode", "/psk"], "unverified": ["/mode"], "refusedRow": MARKUP}
@@ -736,26 +556,3 @@ def test_a_device_says_what_is_unknown_removed_or_refused(page, node):
     expect(page.locator(".notice")).to_contain_text([MARKUP, "report of mode came from", "still reports psk"])
     expect(page.get_by_role("row").filter(has_text="mode").locator(".badge").first).to_have_text("unknown")
     check_accessibility(page)
-
-
-def test_deleted_rows_are_listed_only_on_request(page, node):
-    node.update("row-live", desired={"a": 1})
-    node.call("Devices/Update", namespace="fleet", device="row-gone", row={"version": 2, "desired": "{}"})
-    page.goto(node.url("devices?namespace=fleet&prefix=row-"))
-    links = page.get_by_role("table", name="Devices").get_by_role("link")
-    expect(links).to_have_text(["row-live"])
-    page.get_by_label("Deleted rows").select_option("only")
-    expect(links).to_have_text(["row-gone"])
-    expect(row(page, "Devices", "row-gone")).to_contain_text("row deleted")
-
-
-def test_a_device_that_may_still_run_a_deleted_setting_is_not_in_sync(page, node):
-    """It has no delta, because the field had no value before the rollout."""
-    node.update("stuck", desired={"mode": 1}, reported={"mode": 1})
-    node.run("rollout start sticks gain=99 --device stuck -n fleet")
-    page.goto(node.url("devices?namespace=fleet&device=stuck"))
-    expect(page.locator(".notice")).to_contain_text("waits for this device")
-    node.call("Devices/Sync", namespace="fleet", device="stuck")
-    node.call("Rollouts/Change", namespace="fleet", name="sticks", action="ACTION_UNDO")
-    expect(page.locator(".page-title .badge")).to_have_text("unconfirmed")
-    expect(page.locator(".notice")).to_contain_text("has not confirmed gain")

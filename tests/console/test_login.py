@@ -113,3 +113,17 @@ def test_pages_explain_missing_permissions(page, rights_cluster):
     expect(page.get_by_role("table", name="Tokens")).to_contain_text("reader")
     assert token not in page.content()
     check_accessibility(page)
+
+
+def test_a_reset_names_its_user_beside_the_group(page, rights_cluster, support):
+    cluster = rights_cluster
+    cluster.run("auth namespace fleet --authors")
+    cluster.run("device set lamp tz=own -n fleet")
+    cluster.run("rollout start zones tz=UTC --prefix lamp --standing --canary 100% -n fleet", None)
+    page.goto(cluster.url("devices?namespace=fleet&device=lamp"))
+    log_in(page, support)
+    unlock(page)
+    page.get_by_role("button", name="Reset tz").click()
+    page.get_by_role("button", name="Reset", exact=True).click()
+    authors = page.get_by_role("table", name="History").locator("[data-label=By]")
+    expect(authors.first).to_contain_text("support, group zones")

@@ -15,5 +15,5 @@ export { ChangeButton, Confirm, Dialog } from "./parts/dialog.js";
 export { Icon } from "./parts/icons.js";
 export { Badge, Card, Facts, Page, Stat, Stats, Tabs } from "./parts/layout.js";
 export { Empty, Failure, Loaded, Loading, Notice } from "./parts/states.js";
-export { Table } from "./parts/table.js";
+export { sorted, Table } from "./parts/table.js";
 export { Message, plain, Sentence, Text, Time } from "./parts/text.js";

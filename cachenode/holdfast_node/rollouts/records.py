@@ -20,10 +20,11 @@ from google.protobuf import json_format
 from holdfast._shared.documents import conditions, patches
 from holdfast._shared.documents.selection import Selection
 from holdfast._shared.documents.store import Store
-from holdfast._shared.job_keys import DEFINITIONS, LEASES, PARTS, STATES, STATUSES
+from holdfast._shared.job_keys import DEFINITIONS, LEASES, PARTS, STATES, STATUSES, WORKERS
 from holdfast._shared.jobs.deletion import advising_if_full
 from holdfast._shared.jobs.entries import DEFINITION_BYTES_MAX, Entry, entry_of
-from holdfast._shared.jobs.records import Job, Status
+from holdfast._shared.jobs.matching import why_unheld
+from holdfast._shared.jobs.records import Job, Status, Worker
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.rollouts import (
     ACTIVE,
@@ -145,16 +146,16 @@ class Record:
     def needs_worker(self) -> bool:
         return self.state not in ENDS and self.state != "paused"
 
-    def problem(self, entry: Entry) -> str:
+    def problem(self, entry: Entry, workers: Sequence[Worker]) -> str:
         """Returns what is holding up the rollout, for Rollout.problem, or an empty string.
 
-        `entry` is the entry of its job, with the status and the lease.
+        `entry` is the entry of its job, with the status and the lease. `workers` are those that run.
         """
         if not self.needs_worker:
             return ""
         if self.is_starting and self.is_active:
             return "its start has not finished, so its group may be unchanged. If it failed, start it again"
-        problem = _job_problem(entry)
+        problem = _job_problem(entry, workers)
         if self.is_active:
             return problem or self._problem_of_stage()
         if self.plan.standing:
@@ -184,6 +185,7 @@ class Record:
             created_ms=self.job.created_ms, reason=saved.get("reason") or settings.get("reason", ""),
         )  # fmt: skip
         rollout.plan.ClearField("devices")
+        rollout.needs_decision = bool(abort_reason(self.entry))
         rollout.verdicts.update(verdicts_of(rollout.counts, rollout.state, saved.get("kept_bad", 0)))
         if self.state == "running":
             rollout.waits_since_ms = saved.get("waits_since_ms", 0)
@@ -192,12 +194,13 @@ class Record:
         return rollout
 
 
-def _job_problem(entry: Entry) -> str:
+def _job_problem(entry: Entry, workers: Sequence[Worker]) -> str:
+    """After each change of a job, a worker needs a moment to take it. That is no problem."""
     if entry.job.paused:
         return f"its job is paused: run `holdfast job resume {entry.job.path}`"
     if entry.latest and entry.latest.problem:
         return patches.printable(entry.latest.problem)
-    return "" if entry.holder else "no worker holds it. If none runs, start `holdfast worker`"
+    return "" if entry.holder else patches.printable(why_unheld(entry.job, workers))
 
 
 def new_record(request: pb.RolloutsStartRequest, now_ms: int, home: int = 0) -> Record:
@@ -280,7 +283,7 @@ class Jobs(NamedTuple):
     rollouts: list[Record]
 
 
-async def listed(entries: Iterable[Entry], limit: int) -> list[pb.Rollout]:
+async def listed(entries: Iterable[Entry], workers: Sequence[Worker], limit: int) -> list[pb.Rollout]:
     """Returns the rollouts for Rollouts.List, decoding only the plans that are listed."""
     outlines, rollouts = [], list[pb.Rollout]()
     for number, entry in enumerate(entries, 1):
@@ -290,7 +293,7 @@ async def listed(entries: Iterable[Entry], limit: int) -> list[pb.Rollout]:
             await asyncio.sleep(0)
     for number, (*_, record) in enumerate(sorted(outlines, reverse=True), 1):
         if (message := _completed(record)) is not None:
-            message.problem = record.problem(record.entry)
+            message.problem = record.problem(record.entry, workers)
             if len(message.plan.desired.encode()) > LISTED_BYTES_MAX:
                 message.plan.ClearField("desired")
             rollouts.append(message)
@@ -337,6 +340,9 @@ class Records:
     async def _entries(self, *parts: str) -> list[Entry]:
         return (await read_jobs(self._jobs, [f"{part}{self._namespace}/" for part in parts])).entries
 
+    async def _workers(self) -> list[Worker]:
+        return (await read_jobs(self._jobs, [WORKERS])).workers.running
+
     async def read(self) -> Jobs:
         guard = await self.guard()
         entries = await self._entries(DEFINITIONS, STATES, STATUSES)
@@ -345,7 +351,7 @@ class Records:
 
     async def listed(self, limit: int) -> list[pb.Rollout]:
         """Returns the namespace's rollouts for Rollouts.List."""
-        return await listed(await self._entries(*PARTS), limit)
+        return await listed(await self._entries(*PARTS), await self._workers(), limit)
 
     async def problem(self, record: Record) -> str:
         """Reads the job's status and lease, and returns the text for Rollout.problem."""
@@ -353,7 +359,8 @@ class Records:
             return ""
         status, _ = await self._read(STATUSES, record.job.name)
         lease, _ = await self._read(LEASES, record.job.name)
-        return record.problem(entry_of(record.job.path, 0, record.entry.definition, status, lease or None))
+        entry = entry_of(record.job.path, 0, record.entry.definition, status, lease or None)
+        return record.problem(entry, [] if entry.holder else await self._workers())
 
     async def create(self, records: Sequence[Record], guard: int) -> bool:
         """Stores new rollouts. Returns False if `guard` has changed, or a name is taken.

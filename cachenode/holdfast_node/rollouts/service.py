@@ -11,7 +11,7 @@ from weakref import WeakValueDictionary
 
 from holdfast._shared.documents.groups import GroupStore
 from holdfast._shared.documents.inputs import Inputs
-from holdfast._shared.job_keys import JOBS_NAMESPACE, PARTS
+from holdfast._shared.job_keys import JOBS_NAMESPACE, PARTS, WORKERS
 from holdfast._shared.protocol.arguments import check_name, checked_namespace
 from holdfast.errors import InvalidError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
@@ -121,8 +121,9 @@ class RolloutsService:
         grants, jobs = call.caller.grants("Rollouts/List"), self._store(JOBS_NAMESPACE, call)
         if not (names := set(filter(grants.administers, self._core.namespaces))):
             return pb.RolloutsListResponse()
-        entries = (each for each in (await read_jobs(jobs, PARTS)).entries if each.job.namespace in names)
-        return pb.RolloutsListResponse(rollouts=await listed(entries, request.limit))
+        stored = await read_jobs(jobs, [*PARTS, WORKERS])
+        entries = (each for each in stored.entries if each.job.namespace in names)
+        return pb.RolloutsListResponse(rollouts=await listed(entries, stored.workers.running, request.limit))
 
     def _check_namespace(self, namespace: str, *, is_primary: bool) -> None:
         space = self._core.namespaces.get(namespace)

@@ -27,6 +27,7 @@ from holdfast.errors import HoldfastError, Reason
 from holdfast.keys import KeyRange
 from holdfast.shardmap import ShardMap
 from holdfast.v1 import placement_pb2 as pb
+from holdfast.v1.types_pb2 import OwningTable
 
 from holdfast_node.access.authorizer import NODE
 from holdfast_node.access.identity import Holder
@@ -201,6 +202,9 @@ class Gatherer:
         self._last, self._outages, self._fingerprint = view, view.outages, fingerprint
 
         spaces = known_namespaces(self._core.namespaces, shards)
+        for space in spaces:
+            if table := self._core.namespaces[space.name].device_rules.table:
+                space.device_rules.table.MergeFrom(OwningTable(**table._asdict()))
         nodes = view.overview.nodes
         work_ms = SHARD_MS * len(shards.shards) + NAMESPACE_MS * len(spaces) + NODE_MS * len(nodes)
         refresh_ms, now = max(REFRESH_MS_MIN, round(work_ms)), context.now()

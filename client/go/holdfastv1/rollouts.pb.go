@@ -328,7 +328,9 @@ type Rollout struct {
 	// Since when the stage has waited for devices that are silent or do not answer, in ms since 1970, or else 0.
 	WaitsSinceMs uint64 `protobuf:"varint,16,opt,name=waits_since_ms,json=waitsSinceMs,proto3" json:"waits_since_ms,omitempty"`
 	// With `waits_since_ms`: up to 5 of the devices that it waits for. Survey lists all.
-	Awaited       []string `protobuf:"bytes,17,rep,name=awaited,proto3" json:"awaited,omitempty"`
+	Awaited []string `protobuf:"bytes,17,rep,name=awaited,proto3" json:"awaited,omitempty"`
+	// It has aborted automatically, and stays a finding until an operator confirms the abort or undoes it, with Change.
+	NeedsDecision bool `protobuf:"varint,18,opt,name=needs_decision,json=needsDecision,proto3" json:"needs_decision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -480,6 +482,13 @@ func (x *Rollout) GetAwaited() []string {
 		return x.Awaited
 	}
 	return nil
+}
+
+func (x *Rollout) GetNeedsDecision() bool {
+	if x != nil {
+		return x.NeedsDecision
+	}
+	return false
 }
 
 type RolloutDevice struct {
@@ -1533,7 +1542,7 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\b_soak_msB\x0e\n" +
 	"\f_deadline_msB\x17\n" +
 	"\x15_max_failures_percentB\v\n" +
-	"\t_priority\"\x97\x05\n" +
+	"\t_priority\"\xbe\x05\n" +
 	"\aRollout\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12,\n" +
@@ -1553,7 +1562,8 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\x06stands\x18\x0e \x01(\bR\x06stands\x12\x1c\n" +
 	"\trecounted\x18\x0f \x01(\bR\trecounted\x12$\n" +
 	"\x0ewaits_since_ms\x18\x10 \x01(\x04R\fwaitsSinceMs\x12\x18\n" +
-	"\aawaited\x18\x11 \x03(\tR\aawaited\x1a9\n" +
+	"\aawaited\x18\x11 \x03(\tR\aawaited\x12%\n" +
+	"\x0eneeds_decision\x18\x12 \x01(\bR\rneedsDecision\x1a9\n" +
 	"\vCountsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\x1a;\n" +

@@ -2298,7 +2298,7 @@ class Namespace(_message.Message):
 
     @_builtins.property
     def device_rules(self) -> _types_pb2.DeviceRules:
-        """Only in backups."""
+        """Only in backups, except that Cluster.GetStatus has its `table`."""
 
     @_builtins.property
     def indexed_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

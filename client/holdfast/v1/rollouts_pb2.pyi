@@ -200,6 +200,7 @@ class Rollout(_message.Message):
     RECOUNTED_FIELD_NUMBER: _builtins.int
     WAITS_SINCE_MS_FIELD_NUMBER: _builtins.int
     AWAITED_FIELD_NUMBER: _builtins.int
+    NEEDS_DECISION_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     name: _builtins.str
     state: _builtins.str
@@ -230,6 +231,8 @@ class Rollout(_message.Message):
     """
     waits_since_ms: _builtins.int
     """Since when the stage has waited for devices that are silent or do not answer, in ms since 1970, or else 0."""
+    needs_decision: _builtins.bool
+    """It has aborted automatically, and stays a finding until an operator confirms the abort or undoes it, with Change."""
     @_builtins.property
     def plan(self) -> Global___RolloutPlan: ...
     @_builtins.property
@@ -268,10 +271,11 @@ class Rollout(_message.Message):
         recounted: _builtins.bool = ...,
         waits_since_ms: _builtins.int = ...,
         awaited: _abc.Iterable[_builtins.str] | None = ...,
+        needs_decision: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["plan", b"plan"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaited", b"awaited", "counts", b"counts", "created_ms", b"created_ms", "limit", b"limit", "name", b"name", "namespace", b"namespace", "plan", b"plan", "problem", b"problem", "reason", b"reason", "recounted", b"recounted", "stage", b"stage", "stands", b"stands", "state", b"state", "total", b"total", "verdicts", b"verdicts", "waits_for", b"waits_for", "waits_since_ms", b"waits_since_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaited", b"awaited", "counts", b"counts", "created_ms", b"created_ms", "limit", b"limit", "name", b"name", "namespace", b"namespace", "needs_decision", b"needs_decision", "plan", b"plan", "problem", b"problem", "reason", b"reason", "recounted", b"recounted", "stage", b"stage", "stands", b"stands", "state", b"state", "total", b"total", "verdicts", b"verdicts", "waits_for", b"waits_for", "waits_since_ms", b"waits_since_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

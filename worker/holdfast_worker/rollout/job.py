@@ -344,7 +344,8 @@ class Rollout:
         self._report()
 
     def _report(self) -> None:
-        state, total = self._state, self._settings.total
+        state = self._state
+        total = sum(state.counts.values()) or self._settings.total  # devices come and go
         doing, done = f"stage {state.stage}", state.counts.get(Outcome.SUCCEEDED, 0)
         if not self._is_running:
             doing = "taking the change back"

@@ -12,8 +12,10 @@ import {
   format,
   href,
   html,
+  Notice,
   Select,
   setParams,
+  sorted,
   Table,
   Text,
   textOf,
@@ -25,6 +27,8 @@ import { Agreement, Connection, DeviceLink, Heard, Labels, RefusedRow } from "./
 import { Count, Doubts, ScanAdvice, useDeviceCount } from "./fleet/counts.js";
 import { Device } from "./fleet/device.js";
 import { fieldsOf } from "./fleet/json.js";
+import { typedLabel } from "./fleet/labels.js";
+import { TableNotice, useOwningTable } from "./fleet/owning-table.js";
 import { mayRead, readablePrefixes } from "./fleet/rights.js";
 import { PAGE_ITEMS, Scanned, useNameSearch, useScan } from "./fleet/scan.js";
 import { ScopedPage } from "./fleet/scope.js";
@@ -50,6 +54,9 @@ const DELETED_ROWS = [
   { value: "include", label: "included" },
   { value: "only", label: "only those" },
 ];
+// The cluster lists devices in no useful order. To sort them, all are read, and so many of the first are kept.
+const SORTED_MAX = 1000;
+const SORTED_A_PAGE = 1000;
 const DELETED_ROWS_ENUM = { include: "DELETED_ROWS_INCLUDE", only: "DELETED_ROWS_ONLY" };
 
 /**
@@ -66,7 +73,10 @@ function Search({ filter, onSearch, children }) {
   const [draft, setDraft] = useState(filter);
   useLayoutEffect(() => setDraft(filter), [JSON.stringify(filter)]);
   const search = (changes) => {
-    const changed = { ...draft, ...changes, where: conditionsOf(draft).join("\n") };
+    const where = conditionsOf(draft)
+      .map((line) => typedLabel(line) ?? line)
+      .join("\n");
+    const changed = { ...draft, ...changes, where };
     setDraft(changed);
     onSearch(changed);
   };
@@ -124,39 +134,36 @@ function Similar({ namespace, text }) {
   <//>`;
 }
 
-function Nothing({ namespace, filter }) {
-  const [isAsked, setAsked] = useState(false);
-  if (!isOnlyByName(filter)) return html`<${Empty} icon="search" title="No device matches" />`;
-  if (isAsked) return html`<${Similar} namespace=${namespace} text=${filter.prefix} />`;
-  if (filter.prefix) {
-    return html`<${Empty} icon="search" title="No name begins with this">
-      <${Button} icon="search" onClick=${() => setAsked(true)}>Search inside names, in any case<//>
+/** Turns the search for a name such as site=oslo, which no device has, into one for that label. */
+function ByLabel({ filter }) {
+  const where = [...conditionsOf(filter), typedLabel(filter.prefix)].join("\n");
+  useLayoutEffect(() => setParams({ prefix: null, where }), []);
+  return null;
+}
+
+function Nothing({ namespace, filter, onSimilar }) {
+  const isOwned = Boolean(useOwningTable(namespace));
+  if (typedLabel(filter.prefix)) return html`<${ByLabel} filter=${filter} />`;
+  if (!isOnlyByName(filter)) {
+    const hasLabel = conditionsOf(filter).some((line) => line.startsWith("labels/"));
+    return html`<${Empty} icon="search" title="No device matches">
+      ${hasLabel && "For a setting or a reported value, begin with desired/ or reported/ in place of labels/."}
     <//>`;
   }
+  if (filter.prefix) {
+    return html`<${Empty} icon="search" title="No name begins with this">
+      <${Button} icon="search" onClick=${onSimilar}>Search inside names, in any case<//>
+    <//>`;
+  }
+  if (isOwned) return html`<${Empty} icon="devices" title="No devices yet">Each row becomes one.<//>`;
   return html`<${Empty} icon="devices" title="No devices yet">
     <p>A device appears when it first syncs, or gets a setting.</p>
     <${Command} words="device set lamp-17 brightness=80 -n ${format.shellWord(namespace)}" />
   <//>`;
 }
 
-function Found({ namespace, filter, selection }) {
-  const load = async (page, signal) => {
-    const answer = await call("Devices/Find", { namespace, selection, page, limit: PAGE_ITEMS }, { signal });
-    return { ...answer, items: answer.documents ?? [] };
-  };
-  // In a hashed namespace the search may reach the device with exactly this name last.
-  const exactly = async (signal) => {
-    if (!(await peek(namespace, filter.prefix, signal, { keysOnly: true })).item) return undefined;
-    return (await call("Devices/Get", { namespace, device: filter.prefix }, { signal })).document;
-  };
-  const isAll = isOnlyByName(filter) && !filter.prefix;
-  const total = useDeviceCount(namespace, isAll);
-  const scan = useScan(load, [namespace, selection], {
-    isLive: isAll,
-    first: isOnlyByName(filter) && filter.prefix && exactly,
-    idOf: (row) => row.device,
-  });
-  const columns = [
+const columnsOf = (namespace, rows) =>
+  [
     {
       title: "Device",
       cell: (row) => html`<${DeviceLink} namespace=${namespace} device=${row.device} />`,
@@ -168,23 +175,55 @@ function Found({ namespace, filter, selection }) {
       cell: (row) => html`<${Heard} ms=${row.heardMs} />`,
       sort: (row) => format.number(row.heardMs),
     },
-    scan.items.some((row) => row.connection) && {
+    rows.some((row) => row.connection) && {
       title: "Connection",
       cell: (row) => html`<${Connection} connection=${row.connection} />`,
     },
     { title: "Labels", wide: true, cell: (row) => html`<${Labels} json=${row.labels?.json} />` },
   ].filter(Boolean);
+
+function Found({ namespace, filter, selection, order, onSimilar }) {
+  const sortColumn = columnsOf(namespace, []).find((column) => column.sort && column.title === order.title);
+  const load = async (page, signal) => {
+    const limit = sortColumn ? SORTED_A_PAGE : PAGE_ITEMS;
+    const answer = await call("Devices/Find", { namespace, selection, page, limit }, { signal });
+    return { ...answer, items: answer.documents ?? [] };
+  };
+  // In a hashed namespace the search may reach the device with exactly this name last.
+  const exactly = async (signal) => {
+    if (!(await peek(namespace, filter.prefix, signal, { keysOnly: true })).item) return undefined;
+    return (await call("Devices/Get", { namespace, device: filter.prefix }, { signal })).document;
+  };
+  const isAll = isOnlyByName(filter) && !filter.prefix;
+  const total = useDeviceCount(namespace, isAll);
+  const asFound = {
+    isLive: isAll,
+    first: isOnlyByName(filter) && filter.prefix && exactly,
+    idOf: (row) => row.device,
+  };
+  const keep = (rows) => sorted(rows, sortColumn, order.isDescending).slice(0, SORTED_MAX);
+  const inOrder = { wanted: Infinity, patienceMs: Infinity, keep };
+  const scan = useScan(load, [namespace, selection, order], sortColumn ? inOrder : asFound);
+  const setOrder = ({ title, isDescending }) => setParams({ sort: title, descending: isDescending ? "yes" : null });
+  const devices = format.plural(sortColumn ? scan.found : scan.items.length, "device");
+  const summary = scan.found > scan.items.length ? `The first ${format.count(SORTED_MAX)} of ${devices}` : devices;
+  const unsorted = html`<div class="padded"><${Notice} tone="warn" title="The order is not final">
+    Only ${devices} have been read so far.
+  <//></div>`;
   return html`<${Card} flush>
-    <${Doubts} namespace=${namespace} doubts=${scan.doubts} />
+    <${Doubts} namespace=${namespace} scan=${scan} />
     <${ScanAdvice} scans=${scan.scans} />
-    <${Scanned} scan=${scan} summary=${format.plural(scan.items.length, "device")} total=${isAll && total}
-      empty=${html`<${Nothing} namespace=${namespace} filter=${filter} />`}>
-      <${Table} label="Devices" columns=${columns} rows=${scan.items} rowKey=${(row) => row.device} pageRows=${Infinity} />
+    <${Scanned} scan=${scan} summary=${summary} total=${isAll && total}
+      empty=${html`<${Nothing} namespace=${namespace} filter=${filter} onSimilar=${onSimilar} />`}>
+      ${sortColumn && !scan.isComplete && unsorted}
+      <${Table} label="Devices" columns=${columnsOf(namespace, scan.items)} rows=${scan.items}
+        rowKey=${(row) => row.device} ordering=${[order, setOrder]} pageRows=${sortColumn ? PAGE_ITEMS : Infinity} />
     <//>
   <//>`;
 }
 
-function Fleet({ namespace, filter }) {
+function Fleet({ namespace, filter, order }) {
+  const [widened, setWidened] = useState();
   const [searches, setSearches] = useState(0);
   const [isCounting, setCounting] = useState(false);
   const selection = {
@@ -206,17 +245,22 @@ function Fleet({ namespace, filter }) {
     isOnlyByName(filter) &&
     readablePrefixes(identity, namespace).length > 0 &&
     !mayRead(identity, namespace, filter.prefix);
+  const list = () => {
+    if (isOutside && typedLabel(filter.prefix)) return html`<${ByLabel} filter=${filter} />`;
+    if (isOutside || widened === results) {
+      return html`<${Card} key=${results} flush><${Similar} namespace=${namespace} text=${filter.prefix} /><//>`;
+    }
+    return html`<${Found} key=${results} namespace=${namespace} filter=${filter} selection=${selection} order=${order}
+      onSimilar=${() => setWidened(results)} />`;
+  };
   return html`
+    <${TableNotice} namespace=${namespace} />
     <${Search} filter=${filter} onSearch=${search}>
       <${Button} icon=${isCounting ? "up" : "down"} aria-expanded=${isCounting}
         onClick=${() => setCounting(!isCounting)}>Counts<//>
     <//>
     ${isCounting && html`<${Count} namespace=${namespace} selection=${selection} />`}
-    ${
-      isOutside
-        ? html`<${Card} key=${results} flush><${Similar} namespace=${namespace} text=${filter.prefix} /><//>`
-        : html`<${Found} key=${results} namespace=${namespace} filter=${filter} selection=${selection} />`
-    }
+    ${list()}
   `;
 }
 
@@ -232,7 +276,8 @@ export function DevicesPage({ params }) {
   const fleet = ({ namespace, prefix }) => {
     const { where = "", differs = "", problems = "", silent = "", connection = "", deleted = "" } = params;
     const filter = { prefix, where, differs, problems, silent, connection, deleted };
-    return html`<${Fleet} key=${namespace} namespace=${namespace} filter=${filter} />`;
+    const order = { title: params.sort, isDescending: Boolean(params.descending) };
+    return html`<${Fleet} key=${namespace} namespace=${namespace} filter=${filter} order=${order} />`;
   };
   const fits = (namespace) => namespace.eviction === "EVICTION_NOEVICT";
   return html`<${ScopedPage} page="devices" title="Devices" params=${params} usual="fleet" fits=${fits}

@@ -18,7 +18,9 @@ import {
   useSession,
   useStatus,
 } from "../kit.js";
+import { GroupSize, hasEndedStanding, useGroupSizes } from "./fleet/group-sizes.js";
 import { administersAny } from "./fleet/rights.js";
+import { useRollouts } from "./fleet/rollout.js";
 import { useList } from "./fleet/scan.js";
 
 const JOB_PAUSE_MS = 20;
@@ -69,7 +71,18 @@ function lagMs(job, consumers) {
   return queue?.keys ? format.number(queue.oldestMs) : null;
 }
 
-const jobColumns = (jobs, consumers) => [
+/** Returns the cell of a job's progress, with the present size of the group whose change it has made. */
+function useProgress() {
+  const rollouts = useRollouts().data?.rollouts ?? [];
+  const sizes = useGroupSizes(rollouts);
+  const standing = new Map(rollouts.filter(hasEndedStanding).map((each) => [pathOf(each), each]));
+  return (job) => {
+    const rollout = standing.get(pathOf(job));
+    return html`${rollout && html`<${GroupSize} rollout=${rollout} sizes=${sizes} />`}${progress(job)}`;
+  };
+}
+
+const jobColumns = (jobs, consumers, progressCell) => [
   { title: "Job", cell: jobName, sort: pathOf },
   { title: "Kind", cell: (job) => text(job.kind), sort: (job) => job.kind },
   { title: "Phase", cell: phaseBadges, sort: phaseOf },
@@ -81,7 +94,7 @@ const jobColumns = (jobs, consumers) => [
     cell: (job) => format.duration(lagMs(job, consumers)),
     sort: (job) => lagMs(job, consumers) ?? -1,
   },
-  { title: "Progress", wide: true, cell: progress },
+  { title: "Progress", wide: true, cell: progressCell },
 ];
 
 const WORKER_COLUMNS = [
@@ -130,6 +143,7 @@ function Consumers({ query, rows }) {
 export function JobsPage() {
   const query = useList("Cluster/ListJobs", {}, "jobs", JOB_PAUSE_MS);
   const status = useStatus();
+  const progressCell = useProgress();
   const consumers = (status.data?.namespaces ?? []).flatMap(({ namespace }) =>
     (namespace.consumers ?? []).map((consumer) => ({ ...consumer, namespace: namespace.name })),
   );
@@ -144,7 +158,7 @@ export function JobsPage() {
   const mayManage = administersAny(useSession().identity);
   const tables = ({ jobs = [], workers }) => html`
     <${Card} flush>
-      <${Table} label="Jobs" columns=${jobColumns(jobs, consumers)} rows=${jobs} rowKey=${pathOf} empty=${noJobs} />
+      <${Table} label="Jobs" columns=${jobColumns(jobs, consumers, progressCell)} rows=${jobs} rowKey=${pathOf} empty=${noJobs} />
     <//>
     ${
       (workers || mayManage) &&

@@ -15,23 +15,23 @@ import {
   Time,
   useSession,
 } from "../kit.js";
+import { GroupSize, hasEndedStanding, useGroupSizes } from "./fleet/group-sizes.js";
 import { administersAny } from "./fleet/rights.js";
-import { figuresOf, Outcomes, Rollout, State } from "./fleet/rollout.js";
-import { useList } from "./fleet/scan.js";
-
-const ROLLOUT_PAUSE_MS = 50;
+import { figuresOf, isUndo, Outcomes, Rollout, State, useRollouts } from "./fleet/rollout.js";
 
 const pathOf = ({ namespace, name }) => href("rollouts", { namespace, name });
 
-function progress(rollout) {
-  const why = rollout.problem || rollout.reason;
+function progress(rollout, sizes) {
+  if (hasEndedStanding(rollout)) return html`<${GroupSize} rollout=${rollout} sizes=${sizes} />`;
+  // The reason counts the verdicts of the change, and the bar those of the undo.
+  const why = rollout.problem || (!isUndo(rollout) && rollout.reason);
   return html`<div class="outcomes">
     <${Outcomes} rollout=${rollout} />
     ${why && html`<p class="small capital toned tone-${rollout.problem ? "warn" : "bad"}"><${Message} value=${why} /></p>`}
   </div>`;
 }
 
-const COLUMNS = [
+const columnsOf = (sizes) => [
   {
     title: "Rollout",
     cell: (row) => html`<a href=${pathOf(row)}><${Text} value=${row.name} /></a>`,
@@ -40,13 +40,14 @@ const COLUMNS = [
   { title: "Namespace", cell: (row) => html`<${Text} value=${row.namespace} />`, sort: (row) => row.namespace },
   { title: "State", cell: (row) => html`<${State} rollout=${row} />`, sort: (row) => row.state },
   { title: "Stage", numeric: true, cell: (row) => format.count(row.stage) },
-  { title: "Devices", numeric: true, cell: (row) => format.count(figuresOf(row).all) },
+  { title: "Devices", numeric: true, cell: (row) => format.count(hasEndedStanding(row) ? null : figuresOf(row).all) },
   { title: "Started", cell: (row) => html`<${Time} ms=${row.createdMs} />`, sort: (row) => Number(row.createdMs) },
-  { title: "Progress", wide: true, cell: progress },
+  { title: "Progress", wide: true, cell: (row) => progress(row, sizes) },
 ];
 
 function Rollouts() {
-  const query = useList("Rollouts/List", { allNamespaces: true }, "rollouts", ROLLOUT_PAUSE_MS);
+  const query = useRollouts();
+  const sizes = useGroupSizes(query.data?.rollouts);
   const closed = html`<${Empty} icon="lock" title="You do not have permission to see rollouts">
     You need the admin permission on their namespace. A device's page lists the rollouts that have changed it.
   <//>`;
@@ -57,7 +58,7 @@ function Rollouts() {
   const empty = administersAny(useSession().identity) ? none : closed;
   const table = ({ rollouts = [] }) => {
     const rows = rollouts.toSorted((one, other) => other.createdMs - one.createdMs);
-    return html`<${Table} label="Rollouts" columns=${COLUMNS} rows=${rows} rowKey=${pathOf} empty=${empty} />`;
+    return html`<${Table} label="Rollouts" columns=${columnsOf(sizes)} rows=${rows} rowKey=${pathOf} empty=${empty} />`;
   };
   return html`<${Page} title="Rollouts" description="Changes of settings that spread through a fleet in stages.">
     <${Card} flush><${Loaded} query=${query}>${table}<//><//>

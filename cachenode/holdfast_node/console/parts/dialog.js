@@ -49,7 +49,8 @@ export function Confirm({ title, action, kind = "primary", disabled, onConfirm, 
   const { run, isBusy, error } = useAction(onConfirm);
   // A refusal says nothing about an earlier attempt whose answer was lost, and may even be caused by it.
   const isInDoubt = useRef(false);
-  if (error?.isOutcomeUnknown) isInDoubt.current = true;
+  // An error that is not the API's may have come after the change.
+  if (error && error.isOutcomeUnknown !== false) isInDoubt.current = true;
   const submit = async () => !disabled && (await run()) && onClose();
   // A double click on the dialog before this one is no confirmation.
   const ignoreRepeat = (event) => event.detail > 1 && event.preventDefault();

@@ -8,7 +8,7 @@ import { Icon } from "./icons.js";
 const PAGE_ROWS = 50;
 const collator = new Intl.Collator("en", { numeric: true });
 
-function sorted(rows, column, isDescending) {
+export function sorted(rows, column, isDescending) {
   if (!column?.sort) return rows;
   const compare = (a, b) => (typeof a === "number" ? a - b : collator.compare(a ?? "", b ?? ""));
   return rows.toSorted((a, b) => compare(column.sort(a), column.sort(b)) * (isDescending ? -1 : 1));
@@ -63,10 +63,12 @@ function valuesPerLine(columns) {
 /**
  * `columns` are `{title, cell(row), sort(row)?, numeric?, wide?}`; those that are false are left out. A wide column
  * takes the spare room, and a whole line on a phone. `rowKey(row)` identifies a row, so that updates keep the focus.
- * `empty` is shown if there are no rows. `label` names the table for screen readers.
+ * `empty` is shown if there are no rows. `label` names the table for screen readers. A caller that has only some of
+ * the rows gives `ordering`, which is `[{title, isDescending}, setOrder]`, and loads the first ones in that order.
  */
-export function Table({ label, columns, rows = [], rowKey, empty, pageRows = PAGE_ROWS }) {
-  const [order, setOrder] = useOrder(label);
+export function Table({ label, columns, rows = [], rowKey, empty, ordering, pageRows = PAGE_ROWS }) {
+  const ownOrdering = useOrder(label);
+  const [order, setOrder] = ordering ?? ownOrdering;
   const [limit, setLimit] = useState(pageRows);
   const box = useFocusableIfScrolling();
   useKeptFocus();

@@ -84,6 +84,8 @@ def _guess(text: str) -> str:
         return "connection/state"
     if (root := "labels" if first in ("tags", "attributes", "label") else first) in ROOTS:
         return "/".join([root, *(names[1:] or ["firmware"])])
+    if names == [text]:  # a bare name, as --label takes it
+        return f"labels/{text} or reported/{text}"
     return "/".join(["reported", *(names or ["firmware"])])
 
 

@@ -9,6 +9,7 @@ from collections import Counter
 import msgspec
 import pytest
 from holdfast._shared.jobs.entries import DEFINITION_BYTES_MAX, entry_of
+from holdfast._shared.jobs.records import Worker
 from holdfast.errors import InvalidError
 from holdfast.v1 import cache_pb2
 from holdfast.v1 import rollouts_pb2 as pb
@@ -46,7 +47,23 @@ def test_a_limit_keeps_what_has_not_ended_and_then_the_newest(limit, names):
         entry = entry_of(record.job.path, 1, msgspec.json.encode(record.job), None, None)
         entries.append(entry._replace(state=b'{"ended": "done"}' if name in {"old", "new"} else b""))
 
-    assert [each.name for each in asyncio.run(listed(entries, limit))] == names.split()
+    assert [each.name for each in asyncio.run(listed(entries, [], limit))] == names.split()
+
+
+@pytest.mark.parametrize(
+    ("kinds", "problem"),
+    [(None, "no worker is running"), ({}, "no worker can run it: w does not know"), ({"rollout": 1}, None)],
+)
+def test_a_rollout_that_a_worker_is_about_to_take_has_no_problem(kinds, problem):
+    """That is so for a moment after each start, abort and undo."""
+    record = record_of("a")
+    record.set_devices(Counter(waiting=1), Counter())
+    entry = entry_of(record.job.path, 1, msgspec.json.encode(record.job), None, None)
+    workers = [] if kinds is None else [Worker(name="w", kinds=kinds)]
+
+    (rollout,) = asyncio.run(listed([entry], workers, 0))
+
+    assert rollout.problem.startswith(problem) if problem else rollout.problem == ""
 
 
 def test_a_change_keeps_the_fields_of_newer_releases():

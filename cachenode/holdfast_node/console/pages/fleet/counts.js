@@ -83,15 +83,14 @@ export function ScanAdvice({ scans }) {
 const doubtText = ({ kind, value }) =>
   kind === "KIND_MISSING" && value !== "null" ? "without one of these fields" : DOUBTS[kind];
 
-export function Doubts({ namespace, doubts }) {
+export function Doubts({ namespace, scan: { doubts, isComplete } }) {
   const line = (doubt) => html`<p>
     <${Text} mono value=${doubt.about} />: ${format.plural(doubt.count, "device")} ${doubtText(doubt)}${", such as "}
     <${DeviceLink} namespace=${namespace} device=${doubt.device} />
   </p>`;
   const lines = addedUp(doubts, (doubt) => doubt.kind + doubt.about).map(line);
-  return (
-    lines.length > 0 && html`<div class="padded"><${Notice} title="No clear answer for some devices">${lines}<//></div>`
-  );
+  const title = `No clear answer for some ${isComplete ? "devices" : "of the devices examined so far"}`;
+  return lines.length > 0 && html`<div class="padded"><${Notice} title=${title}>${lines}<//></div>`;
 }
 
 function Groups({ namespace, selection, by }) {
@@ -105,7 +104,11 @@ function Groups({ namespace, selection, by }) {
   const groups = addedUp(by ? scan.items.flatMap((part) => part.groups ?? []) : [], (group) => group.values[0]);
   const columns = [
     { title: "Value", cell: (group) => html`<${Value} json=${group.values[0]} absent="missing" />` },
-    { title: "Devices", numeric: true, cell: (group) => format.count(group.count) },
+    {
+      title: scan.isComplete ? "Devices" : "Devices so far",
+      numeric: true,
+      cell: (group) => format.count(group.count),
+    },
     {
       title: "Share",
       wide: true,
@@ -114,7 +117,7 @@ function Groups({ namespace, selection, by }) {
     },
   ];
   return html`
-    <${Doubts} namespace=${namespace} doubts=${scan.doubts} />
+    <${Doubts} namespace=${namespace} scan=${scan} />
     <${ScanAdvice} scans=${scan.scans} />
     <${Scanned} scan=${scan} summary=${format.plural(total, "device")}>
       ${groups.length > 0 && html`<${Table} label="Counts" columns=${columns} rows=${groups} pageRows=${10} />`}

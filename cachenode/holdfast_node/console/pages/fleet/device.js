@@ -17,6 +17,7 @@ import {
   Time,
   useSession,
   useState,
+  useStatus,
 } from "../../kit.js";
 import {
   Agreement,
@@ -35,7 +36,9 @@ import { Fields } from "./fields.js";
 import { CommandsBelow, HistoryCard } from "./history.js";
 import { fieldsOf } from "./json.js";
 import { MirrorNotice, useMirror } from "./mirror.js";
+import { TableNotice, useOwningTable } from "./owning-table.js";
 import { mayWrite } from "./rights.js";
+import { listHref } from "./scope.js";
 import { ResetDialog, SettingDialog } from "./setting.js";
 import { useChanges, useStored } from "./stored.js";
 
@@ -99,14 +102,14 @@ function UnconfirmedNotices({ found }) {
   return [...Map.groupBy(unconfirmedOf(found), ([, kind]) => kind)].map(notice);
 }
 
-function Summary({ found }) {
+function Summary({ found, isBehind }) {
   const { state, sinceMs, rejection, rejectionMs } = found.connection ?? {};
   const since = sinceMs && html` <${Time} ms=${sinceMs} />`;
   const facts = [
     ["Connection", html`<${Connection} connection=${{ state }} />${since}`],
     ["Last contact", html`<${Heard} ms=${found.heardMs} />`],
     ["Created", html`<${Time} ms=${found.createdMs} />`],
-    ["Version", format.count(found.version)],
+    ["Version", `${format.count(found.version)}${isBehind ? ", written again since" : ""}`],
     ["Labels", html`<${Labels} json=${found.labels?.json} />`],
   ];
   const title = found.connection?.rejected ? "Its last request was rejected" : "An earlier request was rejected";
@@ -138,6 +141,10 @@ function Missing({ namespace, device }) {
 /** A bridge can end, and a group can change a default that does not apply, without a write to the document. */
 const changesWithoutKey = ({ document }) => document?.connection || document?.defaults?.some((each) => !each.applies);
 
+/** The next dialog may open before the page has read the user's own change, and must not conflict with it. */
+const newerOf = (read, written) =>
+  read && written?.createdMs === read.createdMs && written.version > read.version ? written : read;
+
 export function Device({ namespace, device }) {
   const { identity } = useSession();
   // The document is stored under the device's name. A device's own credential may not look at that key, so it never
@@ -146,26 +153,32 @@ export function Device({ namespace, device }) {
   const query = useStored(namespace, device, load, changesWithoutKey);
   const [editing, setEditing] = useState(null);
   const [ownChanges, setOwnChanges] = useState(0);
-  const changed = () => {
+  const [written, setWritten] = useState();
+  const changed = (document) => {
+    if (document) setWritten(document);
     query.refresh();
     setOwnChanges((count) => count + 1);
   };
-  const found = query.data?.content?.document;
+  const found = newerOf(query.data?.content?.document, written);
   const mirror = useMirror(namespace);
-  const isWritable = Boolean(identity) && mayWrite(identity, namespace, device) && !mirror;
+  const table = useOwningTable(namespace);
+  // Until the status has come, a mirror or a table may turn out to forbid changes.
+  const isKnown = Boolean(useStatus().data && identity);
+  const isWritable = isKnown && mayWrite(identity, namespace, device) && !mirror && !table;
   const differing = fieldsOf(found?.delta).size;
   const badge = differing
     ? html`<${Badge} tone="warn">${format.plural(differing, "setting differs", "settings differ")}<//>`
     : html`<${Agreement} found=${found} />`;
   const content = () => html`
     ${!found && html`<${Missing} namespace=${namespace} device=${device} />`}
-    ${found && html`<${Summary} found=${found} />`}
+    ${found && html`<${Summary} found=${found} isBehind=${query.data.isBehind} />`}
     ${found && html`<${Fields} namespace=${namespace} found=${found} edit=${isWritable && setEditing} />`}
     <${History} namespace=${namespace} device=${device} found=${found} ownChanges=${ownChanges} />
   `;
   return html`<${Page} title=${html`<${Text} value=${device} max=${768} />`} badge=${found && !query.isOld && badge}
     description=${html`Device in <${Text} value=${namespace} />`}
-    parent=${{ label: "Devices", href: href("devices", { namespace }) }}>
+    parent=${{ label: "Devices", href: listHref("devices", namespace) }}>
+    <${TableNotice} namespace=${namespace} />
     <${MirrorNotice} namespace=${namespace} ageMs=${query.data?.ageMs} />
     <${Loaded} query=${query}>${content}<//>
     ${

@@ -17,6 +17,7 @@ import {
 } from "../../kit.js";
 import { GroupName, Path, RolloutName, Unconfirmed, unconfirmedOf, Value } from "./cells.js";
 import { fieldsOf, indented } from "./json.js";
+import { useOwningTable } from "./owning-table.js";
 import { typeInWords } from "./values.js";
 
 // A device's last contact may be stored as so much earlier than it was.
@@ -47,6 +48,7 @@ function rowsOf(found) {
     unconfirmed: unconfirmed.get(pointer),
     rollout: found.rollouts?.[pointer],
     groupDefault: defaults.get(pointer),
+    isOfRow: found.rowVersion !== undefined,
     isFallback: found.fallbacks?.includes(pointer),
     isUnset: found.unset?.some((each) => `${pointer}/`.startsWith(`${each}/`)),
   }));
@@ -70,10 +72,12 @@ function Stamped({ field, absent, children }) {
 }
 
 /** Who has decided a desired value. */
-function Source({ namespace, row: { groupDefault, rollout, isFallback } }) {
+function Source({ namespace, row: { groupDefault, rollout, isFallback, isOfRow } }) {
+  const table = useOwningTable(namespace);
   if (groupDefault?.applies) return html`default of <${GroupName} namespace=${namespace} name=${groupDefault.group} />`;
   if (isFallback) return "fallback to what it had reported";
-  return rollout ? html`by <${RolloutName} namespace=${namespace} name=${rollout} />` : "own value";
+  if (rollout) return html`by <${RolloutName} namespace=${namespace} name=${rollout} />`;
+  return table && isOfRow ? "from its row" : "own value";
 }
 
 /** Whether the device has decided against its group's default, so that a reset changes something. */

@@ -22,9 +22,11 @@ import {
 } from "../../kit.js";
 import { commandFor, DeviceLink, Labels, Path, RolloutName, Value } from "./cells.js";
 import { DeleteDialog, GroupDialog, readGroup } from "./group-changes.js";
-import { fieldsOf, pointerTo } from "./json.js";
+import { fieldsOf } from "./json.js";
+import { labelCondition } from "./labels.js";
 import { MirrorNotice, useMirror } from "./mirror.js";
 import { PAGE_ITEMS, Scanned, useScan } from "./scan.js";
+import { listHref } from "./scope.js";
 
 // Nobody has asked for the page's searches, and they may examine the whole fleet. So they pause after this time.
 const UNASKED_SEARCH_MS = 1000;
@@ -45,10 +47,7 @@ export function Candidate({ namespace, candidate: { rollout, aborted } }) {
 
 /** The address of the page "Devices" with the group's selection. */
 function membersHref(namespace, { prefix, labels = {} } = {}, problems = "") {
-  const condition = ([name, value]) => {
-    const path = `labels${pointerTo([name])}`;
-    return `${/^\w+$/.test(name) ? path : JSON.stringify(path)} = ${JSON.stringify(value)}`;
-  };
+  const condition = ([name, value]) => labelCondition(name, value);
   return href("devices", { namespace, prefix, where: Object.entries(labels).map(condition).join("\n"), problems });
 }
 
@@ -65,7 +64,8 @@ function Members({ namespace, selection }) {
     ? html`<${Message} value=${scan.error.message} />`
     : html`<a class="in-text" href=${membersHref(namespace, selection)}>Show the members</a>${" · "}
       <button type="button" class="link" onClick=${act}>${action}</button>`;
-  return html`<${Stat} label="Members" value=${scan.items.length > 0 ? figure : "…"} hint=${hint} />`;
+  const label = scan.at ? `Members at ${format.clock(scan.at)}` : "Members";
+  return html`<${Stat} label=${label} value=${scan.items.length > 0 ? figure : "…"} hint=${hint} />`;
 }
 
 function Values({ group }) {
@@ -150,7 +150,7 @@ export function Group({ namespace, name }) {
   const description = html`Group in <${Text} value=${namespace} />
     ${group && html`, for <${Selection} selection=${group.selection} />`}`;
   return html`<${Page} title=${html`<${Text} value=${name} />`} description=${description}
-    parent=${{ label: "Groups", href: href("groups", { namespace }) }} actions=${isWritable && actions}>
+    parent=${{ label: "Groups", href: listHref("groups", namespace) }} actions=${isWritable && actions}>
     <${MirrorNotice} namespace=${namespace} />
     <${Loaded} query=${query}>${() => html`<${group ? Content : Missing} namespace=${namespace} group=${group} />`}<//>
     ${

@@ -111,7 +111,7 @@ function LifeDialog(props) {
 }
 
 /** Devices and jobs are changed by their own methods, which make checks that a write of their keys would skip. */
-export function KeyChanges({ namespace, name, query }) {
+export function KeyChanges({ namespace, name, query, onChanged }) {
   const [Asked, setAsked] = useState(null);
   const { identity } = useSession();
   const mirror = useMirror(namespace);
@@ -126,7 +126,7 @@ export function KeyChanges({ namespace, name, query }) {
     ${isPlain && !mirror && mayWrite(identity, namespace, name) && buttons}
     ${
       Asked &&
-      html`<${Asked} namespace=${namespace} name=${name} stored=${stored} onChanged=${query.refresh}
+      html`<${Asked} namespace=${namespace} name=${name} stored=${stored} onChanged=${onChanged}
         onClose=${() => setAsked(null)} />`
     }
   `;

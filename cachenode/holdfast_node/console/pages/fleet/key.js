@@ -9,7 +9,6 @@ import {
   Empty,
   Facts,
   format,
-  href,
   html,
   Loaded,
   Notice,
@@ -24,6 +23,7 @@ import { indented, isJson } from "./json.js";
 import { BINARY, lifeOf, Preview } from "./key-cells.js";
 import { isDocument, KeyChanges } from "./key-changes.js";
 import { MirrorNotice } from "./mirror.js";
+import { listHref } from "./scope.js";
 import { peek, useChanges, useStored } from "./stored.js";
 
 const HEX_BYTES = 4096;
@@ -62,7 +62,8 @@ function viewsOf(bytes) {
   return new Map(isJson(text) ? [["JSON", () => indented(text)], asText, asHex] : [asText, asHex]);
 }
 
-function Content({ name, item, ttlMs }) {
+/** `latest` is the key without its value. It is newer than `item` while a large value is not read again. */
+function Content({ name, item, latest }) {
   const bytes = useMemo(() => bytesOf(item.value), [item.value]);
   const views = useMemo(() => viewsOf(bytes), [bytes]);
   const [chosen, setChosen] = useState();
@@ -73,10 +74,11 @@ function Content({ name, item, ttlMs }) {
     <${Choice} label="Show as" value=${view} options=${options} onChange=${setChosen} />
     <${Button} icon="download" onClick=${() => download(name, bytes)}>Download<//>
   `;
+  const isBehind = BigInt(latest.revision) > BigInt(item.revision);
   const facts = [
     ["Size", format.bytes(bytes.length)],
-    ["Revision", item.revision],
-    ["Time to live", lifeOf({ ttlMs })],
+    ["Revision", isBehind ? `${item.revision}, overwritten since` : item.revision],
+    ["Time to live", lifeOf(latest)],
   ];
   return html`
     <${Card}><${Facts} items=${facts} /><//>
@@ -84,9 +86,17 @@ function Content({ name, item, ttlMs }) {
   `;
 }
 
+const changeOf = ({ event }) => (event.kind === "KIND_TOUCHED" ? "new time to live" : format.words(event.kind, "KIND"));
+
+function expiryOf({ event }) {
+  if (!["KIND_PUT", "KIND_TOUCHED"].includes(event.kind)) return null;
+  return event.deadlineMs ? html`<span class="moment">${format.time(event.deadlineMs)}</span>` : "never";
+}
+
 const HISTORY_COLUMNS = [
-  { title: "Change", cell: ({ event }) => format.words(event.kind, "KIND") },
+  { title: "Change", cell: changeOf },
   { title: "Revision", cell: ({ event }) => event.revision },
+  { title: "Expires", cell: expiryOf },
   {
     title: "Value",
     wide: true,
@@ -94,8 +104,10 @@ const HISTORY_COLUMNS = [
   },
 ];
 
-function History({ namespace, name, revision }) {
-  const query = useChanges("Cache/History", { key: { namespace, key: base64Of(name) } }, revision);
+/** A new time to live leaves the key's revision as it is. */
+function History({ namespace, name, revision, deadlineMs, ownChanges }) {
+  const request = { key: { namespace, key: base64Of(name) } };
+  const query = useChanges("Cache/History", request, `${revision} ${deadlineMs}`, ownChanges);
   if (!revision && !query.data?.changes) return null;
   // The command line takes what follows "base64:" as bytes.
   const word = /\p{C}|^base64:/u.test(name) ? `base64:${base64Of(name)}` : name;
@@ -114,19 +126,25 @@ export function Key({ namespace, name }) {
   const missing = html`<${Card}><${Empty} icon="search" title="There is no such key">
     <p>It may have expired, or have been deleted or evicted.</p>
   <//><//>`;
-  const show = ({ item, content }) => html`
+  const [ownChanges, setOwnChanges] = useState(0);
+  const changed = () => {
+    query.refresh();
+    setOwnChanges((count) => count + 1);
+  };
+  const show = ({ item, content, deadlineMs }) => html`
     ${
       content &&
       isDocument(content) &&
       html`<${Notice}>This is the document of the device <${DeviceLink} namespace=${namespace} device=${name} />.<//>`
     }
-    ${content ? html`<${Content} name=${name} item=${content} ttlMs=${item.ttlMs} />` : missing}
-    <${History} namespace=${namespace} name=${name} revision=${content?.revision} />
+    ${content ? html`<${Content} name=${name} item=${content} latest=${item} />` : missing}
+    <${History} namespace=${namespace} name=${name} revision=${item?.revision} deadlineMs=${deadlineMs}
+      ownChanges=${ownChanges} />
   `;
   return html`<${Page} title=${html`<${Text} value=${name} max=${1024} />`}
     description=${html`Key in <${Text} value=${namespace} />`}
-    parent=${{ label: "Keys", href: href("keys", { namespace }) }}
-    actions=${html`<${KeyChanges} namespace=${namespace} name=${name} query=${query} />`}>
+    parent=${{ label: "Keys", href: listHref("keys", namespace) }}
+    actions=${html`<${KeyChanges} namespace=${namespace} name=${name} query=${query} onChanged=${changed} />`}>
     <${MirrorNotice} namespace=${namespace} ageMs=${query.data?.ageMs} />
     <${Loaded} query=${query}>${show}<//>
   <//>`;

@@ -14,13 +14,18 @@ export function useMirror(name) {
   return mirror?.role in TITLES ? mirror : undefined;
 }
 
-/** `ageMs` is that of the latest answer, if there is one. */
-export function MirrorNotice({ namespace, ageMs }) {
+/** `ageMs` is that of the latest answer. Without one, it is the age that the cluster's status has for the mirror. */
+export function MirrorNotice({ namespace, ageMs: given }) {
   const mirror = useMirror(namespace);
+  const status = useStatus();
+  const ageS = status.data?.namespaces?.find((each) => each.namespace.name === namespace)?.mirrorAgeS;
+  const ageMs = status.isOld ? undefined : (given ?? 1000 * ageS);
   if (!mirror) return null;
   const age = ageMs > 0 && ageMs < UNKNOWN_AGE_MS ? `up to ${format.duration(ageMs)} old` : "possibly old";
   const isOutdated = mirror.role === "ROLE_SUPERSEDED";
-  const state = isOutdated ? "Its keys are not shown" : `What you see is ${age}`;
+  const state = isOutdated
+    ? "Its keys are not shown"
+    : `${given === undefined ? "Its data is" : "What you see is"} ${age}`;
   return html`<${Notice} tone="warn" title=${TITLES[mirror.role]}>
     ${state}, and cannot be changed here. The other cluster is <${Text} value=${mirror.peer} />.
   <//>`;

@@ -1,13 +1,10 @@
-// One rollout as it spreads, and the buttons that steer it.
+// One rollout as it spreads.
 import {
   Badge,
   Bar,
   Card,
-  ChangeButton,
   Chart,
-  Confirm,
   call,
-  change,
   Empty,
   Facts,
   format,
@@ -18,7 +15,6 @@ import {
   Notice,
   Page,
   Progress,
-  plain,
   Select,
   Sentence,
   Stat,
@@ -33,9 +29,11 @@ import {
 } from "../../kit.js";
 import { DeviceLink, GroupName, Path, Value } from "./cells.js";
 import { fieldsOf } from "./json.js";
-import { Scanned, useScan } from "./scan.js";
+import { Scanned, useList, useScan } from "./scan.js";
+import { Steering } from "./steering.js";
 
 const ROLLOUT_MS = 1000;
+const LISTED_PAUSE_MS = 50;
 // An aborted rollout lists its failed devices by itself, for so long.
 const UNASKED_SURVEY_MS = 1000;
 const SERIES = [
@@ -45,7 +43,6 @@ const SERIES = [
   { label: "Bad", field: "bad", tone: "bad" },
 ];
 const ACTIVE_STATES = ["running", "paused", "aborting", "undoing"];
-const UNDO_STATES = ["undoing", "undone"];
 const STATE_TONES = {
   running: "info",
   standing: "ok",
@@ -57,48 +54,12 @@ const STATE_TONES = {
 };
 // In the order of the bar.
 const VERDICT_TONES = { good: "ok", bad: "bad", unknown: "info", overridden: "6", waiting: "neutral" };
-// For the change of a group, `groupEffect` takes the place of `effect`, and `standingEffect` that of both once it stands.
-const ACTIONS = [
-  {
-    name: "Pause",
-    icon: "pause",
-    states: ["running"],
-    effect: "No further devices are written or judged. Those that were written still fetch the change.",
-    standingEffect: "No further members are rewritten. Each still gets the change when it syncs or is written.",
-  },
-  {
-    name: "Resume",
-    icon: "play",
-    states: ["paused"],
-    effect: "Further devices get the change.",
-    standingEffect: "Further members are rewritten.",
-  },
-  {
-    name: "Abort",
-    icon: "stop",
-    kind: "danger",
-    states: ["running", "paused"],
-    effect: "It ends for good. Devices that have fetched the change keep it. The others never get it.",
-  },
-  {
-    name: "Undo",
-    icon: "undo",
-    kind: "danger",
-    states: ["running", "standing", "paused", "aborting", "aborted", "done"],
-    effect:
-      "It ends for good, and each device that it has changed gets its own earlier values, without stages. " +
-      "A setting that was changed again since then stays.",
-    groupEffect:
-      "The group loses this change at once, without stages, and its members with it. " +
-      "Their own values stay, and so do the group's later changes.",
-  },
-];
 
-/** An abort leaves a change that stands as it is. */
-const isOffered = (action, { state, stands }) => action.states.includes(state) && !(stands && action.name === "Abort");
+/** Polls the rollouts of all namespaces that the user administers. */
+export const useRollouts = () => useList("Rollouts/List", { allNamespaces: true }, "rollouts", LISTED_PAUSE_MS);
 
-const effectOf = (action, { plan, stands }) =>
-  (stands && action.standingEffect) || (plan.standing && action.groupEffect) || action.effect;
+/** Whether its verdicts judge the undo, and no longer the change. */
+export const isUndo = ({ state }) => state === "undoing" || state === "undone";
 
 const keptOf = (rollout) => format.number(rollout.counts?.kept);
 
@@ -113,9 +74,10 @@ export function State({ rollout }) {
 function Rewritten({ rollout }) {
   const { all } = figuresOf(rollout);
   const done = all - format.number(rollout.counts?.waiting);
-  if (all === 0) return html`<span class="muted">No members to rewrite</span>`;
+  const when = rollout.state === "standing" && !rollout.recounted ? " when it ended" : "";
+  if (all === 0) return html`<span class="muted">No members to rewrite${when}</span>`;
   return html`<${Progress} label="Members rewritten" value=${done} max=${all} tone=${done < all ? "info" : "ok"}>
-    ${format.count(done)} of ${format.count(all)} rewritten
+    ${format.count(done)} of ${format.count(all)} rewritten${when}
   <//>`;
 }
 
@@ -125,34 +87,9 @@ export function Outcomes({ rollout, legend }) {
   const parts = Object.entries(VERDICT_TONES)
     .map(([verdict, tone]) => ({ label: format.capitalized(verdict), tone, value: figures[verdict] }))
     .filter((part) => part.value > 0);
-  return html`<${Bar} label="Devices by verdict" parts=${parts} total=${figures.all} legend=${legend} />`;
-}
-
-function Steering({ rollout, onChanged }) {
-  const [asked, setAsked] = useState(null);
-  const { namespace, name, state } = rollout;
-  const confirm = () => {
-    const action = `ACTION_${asked.name.toUpperCase()}`;
-    return change("Rollouts/Change", { namespace, name, action, ifCreatedMs: asked.createdMs }).finally(onChanged);
-  };
-  // Another tab, the worker, or an attempt whose answer was lost may have changed it while the dialog is open.
-  const isReplaced = asked?.createdMs !== rollout.createdMs;
-  const isOutdated = isReplaced || !isOffered(asked, rollout);
-  const progress = rollout.stands && state === "running" ? "Its change stands now" : `It is ${plain(state)} now`;
-  const news = isReplaced ? "Another rollout has this name now" : progress;
-  // Without keys, Resume takes the place of Pause and keeps its focus.
-  const button = (action) =>
-    html`<${ChangeButton} icon=${action.icon} onClick=${() => setAsked({ ...action, createdMs: rollout.createdMs })}>${action.name}<//>`;
   return html`
-    ${ACTIONS.filter((action) => isOffered(action, rollout)).map(button)}
-    ${
-      asked &&
-      html`<${Confirm} title="${asked.name} ${plain(name)}?" action=${asked.name} kind=${asked.kind}
-        disabled=${isOutdated} onConfirm=${confirm} onClose=${() => setAsked(null)}>
-        <p>${effectOf(asked, rollout)}</p>
-        ${isOutdated && html`<${Notice} tone="warn" title=${news} />`}
-      <//>`
-    }
+    ${isUndo(rollout) && html`<p class="small muted">Verdicts of the undo</p>`}
+    <${Bar} label="Devices by verdict" parts=${parts} total=${figures.all} legend=${legend} />
   `;
 }
 
@@ -185,19 +122,21 @@ function Spread({ query }) {
   wasActive.current ||= isActive;
   const waiting = rollout.waitsFor && html`It waits for <${Message} value=${rollout.waitsFor} />.`;
   const stage = `${rollout.stage === 1 ? "canary, " : ""}up to ${format.plural(allowed, "device")}`;
-  const isUndo = UNDO_STATES.includes(rollout.state);
-  const limit = !isUndo && `aborts above ${rollout.plan.maxFailuresPercent}%`;
+  const isOfUndo = isUndo(rollout);
+  const label = (verdict) => (isOfUndo ? `${verdict} after the undo` : verdict);
+  const meaning = isOfUndo ? " A good device has its earlier values again, or never had the change." : "";
+  const limit = !isOfUndo && `aborts above ${rollout.plan.maxFailuresPercent}%`;
   const when = rollout.recounted ? "at present" : "when it ended";
   return html`
     <${Stats}>
-      ${!isUndo && html`<${Stat} label="Stage" value=${format.count(rollout.stage)} hint=${stage} />`}
-      <${Stat} label="Good" value=${format.count(good)} hint="of ${format.plural(all, "device")}" />
-      <${Stat} label="Unknown" value=${format.count(unknown)} hint=${isActive ? "not judged yet" : when} />
-      <${Stat} label="Bad" value=${format.count(bad)} tone=${bad > 0 && "bad"} hint=${isActive ? limit : when} />
+      ${!isOfUndo && html`<${Stat} label="Stage" value=${format.count(rollout.stage)} hint=${stage} />`}
+      <${Stat} label=${label("Good")} value=${format.count(good)} hint="of ${format.plural(all, "device")}" />
+      <${Stat} label=${label("Unknown")} value=${format.count(unknown)} hint=${isActive ? "not judged yet" : when} />
+      <${Stat} label=${label("Bad")} value=${format.count(bad)} tone=${bad > 0 && "bad"} hint=${isActive ? limit : when} />
     <//>
-    <${Card} title="Progress" description=${isActive ? waiting : `The verdicts ${when}.`}>
+    <${Card} title="Progress" description=${[isActive ? waiting : `The verdicts ${when}.`, meaning]}>
       <${Outcomes} rollout=${rollout} />
-      ${wasActive.current && !isUndo && html`<${Chart} label="Devices over time" points=${points} series=${SERIES} />`}
+      ${wasActive.current && !isOfUndo && html`<${Chart} label="Devices over time" points=${points} series=${SERIES} />`}
     <//>
   `;
 }
@@ -251,9 +190,11 @@ function Plan({ rollout: { namespace, plan, total } }) {
   <//>`;
 }
 
-function Surveyed({ rollout: { namespace, name, state, counts }, verdict, patienceMs }) {
-  // Only devices that were written have the other verdicts, unless some were refused.
-  const onlyMarked = !["waiting", "overridden"].includes(verdict) && !counts?.refused;
+function Surveyed({ rollout, verdict, patienceMs }) {
+  const { namespace, name, state, counts, plan } = rollout;
+  // Only devices that were written have the other verdicts, unless some were refused, or a group's change has stood.
+  const mayHaveStood = plan.standing && isUndo(rollout);
+  const onlyMarked = !["waiting", "overridden"].includes(verdict) && !counts?.refused && !mayHaveStood;
   const load = async (page, signal) => {
     const request = { namespace, name, outcomes: [verdict], onlyMarked, page, limit: 50 };
     const answer = await call("Rollouts/Survey", request, { signal });
@@ -277,12 +218,13 @@ function Devices({ rollout }) {
     { value: "", label: "Choose a verdict" },
     ...Object.keys(VERDICT_TONES).map((value) => ({ value, label: value })),
   ];
-  const hasFailures = rollout.reason && !UNDO_STATES.includes(rollout.state);
+  const hasFailures = rollout.reason && !isUndo(rollout);
   const worst = hasFailures || figuresOf(rollout).bad > 0 ? "bad" : "unknown";
   const shown = chosen || (hasFailures || keptOf(rollout) > 0 ? worst : rollout.awaited ? "unknown" : "");
   const select = html`<${Select} label="Verdict" hideLabel value=${shown} options=${options} onChange=${setChosen} />`;
   const remark = ACTIVE_STATES.includes(rollout.state) ? "" : " It may have changed since the rollout ended.";
-  return html`<${Card} title="Devices" description=${shown && `By their present verdict.${remark}`} actions=${select} flush>
+  const description = `By their present verdict${isUndo(rollout) ? " of the undo" : ""}.${remark}`;
+  return html`<${Card} title="Devices" description=${shown && description} actions=${select} flush>
     ${
       shown
         ? html`<${Surveyed} rollout=${rollout} verdict=${shown}
@@ -292,26 +234,32 @@ function Devices({ rollout }) {
   <//>`;
 }
 
+function Aborted({ rollout }) {
+  const reason = html`<${Message} value=${rollout.reason} />.`;
+  if (isUndo(rollout)) {
+    return html`<${Notice} title="Before the undo, it had aborted by itself">
+      ${reason} That was the verdict on the change. The figures below judge the undo.
+    <//>`;
+  }
+  return html`<${Notice} tone="bad" title="It has aborted by itself">
+    ${reason} The devices that have fetched the change keep it until you undo it.
+    ${rollout.needsDecision && " To leave it at that, press Abort."}
+  <//>`;
+}
+
 export function Rollout({ namespace, name }) {
   const query = useCall("Rollouts/Get", { namespace, name }, { everyMs: ROLLOUT_MS });
   const rollout = query.data?.rollout;
-  const canUndo = !UNDO_STATES.includes(rollout?.state);
   const content = () => html`
     ${keptOf(rollout) > 0 && html`<${Kept} rollout=${rollout} />`}
-    ${
-      rollout.reason &&
-      html`<${Notice} tone="bad" title="It has aborted by itself">
-        <${Message} value=${rollout.reason} />.
-        ${canUndo && " The devices that have fetched the change keep it until you undo it."}
-      <//>`
-    }
+    ${rollout.reason && html`<${Aborted} rollout=${rollout} />`}
     ${rollout.problem && html`<${Notice} tone="warn" title="It makes no progress"><${Sentence} value=${rollout.problem} /><//>`}
     ${rollout.stands ? html`<${Standing} rollout=${rollout} />` : html`<${Spread} query=${query} />`}
     <${Plan} rollout=${rollout} />
     ${!rollout.stands && html`<${Devices} rollout=${rollout} />`}
   `;
   return html`<${Page} title=${html`<${Text} value=${name} />`} parent=${{ label: "Rollouts", href: href("rollouts") }}
-    badge=${rollout && html`<${State} rollout=${rollout} />`}
+    badge=${rollout && !query.isOld && html`<${State} rollout=${rollout} />`}
     description=${rollout && html`Rollout in <${Text} value=${namespace} />, started <${Time} ms=${rollout.createdMs} />`}
     actions=${rollout && html`<${Steering} rollout=${rollout} onChanged=${query.refresh} />`}>
     <${Loaded} query=${query}>${content}<//>

@@ -27,16 +27,18 @@ const LIVE_CALLS_MAX = 8;
 const LIST_MS = 2000;
 const NAMES_A_PAGE = 1000;
 const NAMES_IN_A_ROW = 50_000;
-const START = { items: [], doubts: [], scans: [], calls: 0, isBusy: true };
+const START = { items: [], found: 0, doubts: [], scans: [], calls: 0, isBusy: true };
 
 /**
  * `load(page, signal)` returns `{items, next, doubts?, scan?, isHeavy?, searched?}`. It pauses when it has `wanted` more
  * items, and after a heavy page. `first(signal)` may return an item to show before all others, without waiting for
  * them; it needs `idOf(item)`. With `isLive`, the first items are kept up to date if few calls find them.
+ * `keep(items)` returns those that are worth keeping, and `found` counts the others too.
  *
- * Returns `{items, doubts, scans, searched, at, isBusy, isComplete, isRepeated, error, more, restart}`.
+ * Returns `{items, found, doubts, scans, searched, at, isBusy, isComplete, isRepeated, error, more, restart}`.
  */
-export function useScan(load, inputs, { wanted = PAGE_ITEMS, patienceMs = PATIENCE_MS, isLive, first, idOf } = {}) {
+export function useScan(load, inputs, options = {}) {
+  const { wanted = PAGE_ITEMS, patienceMs = PATIENCE_MS, isLive, first, idOf, keep = (items) => items } = options;
   const kept = useMemo(() => ({ state: START, goal: wanted }), [JSON.stringify(inputs)]);
   const [, setShown] = useState();
   const show = (state) => {
@@ -51,14 +53,16 @@ export function useScan(load, inputs, { wanted = PAGE_ITEMS, patienceMs = PATIEN
       const pinned = await first(signal).catch((error) => (error.isPassing ? Promise.reject(error) : undefined));
       return { ...state, pinned, items: pinned ? [pinned] : [] };
     }
+    const at = state.at ?? Date.now(); // the oldest page decides
     const { items: found, next, doubts = [], scan, isHeavy, searched } = await load(state.next, signal);
     const items = [...state.items, ...found.filter((item) => !state.pinned || idOf(item) !== idOf(state.pinned))];
     const isBusy = Boolean(next) && items.length < kept.goal && !isHeavy && Date.now() < deadline;
-    const progress = { next, searched, isBusy, isComplete: !next, calls: state.calls + 1, at: Date.now() };
+    const progress = { next, searched, isBusy, isComplete: !next, calls: state.calls + 1, at };
     return {
       ...state,
       ...progress,
-      items,
+      items: keep(items),
+      found: state.found + found.length,
       doubts: [...state.doubts, ...doubts],
       scans: state.scans.concat(scan ?? []),
     };
@@ -142,7 +146,8 @@ function extentOf({ items, searched, isComplete }, summary, total) {
 export function Scanned({ scan, summary, total, empty, children }) {
   const { items, error, isBusy, isComplete, isRepeated } = scan;
   if (items.length === 0 && error) return html`<${Failure} error=${error} />`;
-  if (items.length === 0 && isComplete) return empty;
+  const isEmpty = items.length === 0 && isComplete;
+  if (isEmpty && isRepeated) return empty;
   const age = isRepeated ? "" : `, as of ${format.clock(scan.at)}`;
   const status = isBusy ? `Searching… ${extentOf(scan, summary)}` : `${extentOf(scan, summary, total)}${age}`;
   const footer = html`<div class="table-footer">
@@ -152,6 +157,7 @@ export function Scanned({ scan, summary, total, empty, children }) {
       ${!isComplete && html`<${Button} busy=${isBusy} onClick=${scan.more}>Find more<//>`}
     </div>
   </div>`;
+  if (isEmpty) return html`${empty}${footer}`;
   return html`
     ${error && html`<div class="padded"><${Notice} tone="warn" title="This list is incomplete or old"><${Sentence} value=${error.message} /><//></div>`}
     ${items.length > 0 ? children : isBusy && html`<${Loading} />`}

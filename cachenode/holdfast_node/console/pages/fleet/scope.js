@@ -5,8 +5,14 @@ import { readablePrefixes } from "./rights.js";
 
 export const JOBS_NAMESPACE = "holdfast.jobs";
 
-/** For each page, the namespace that it showed last. */
+/** For each page, the parameters of the list that it showed last. */
 const lastShown = new Map();
+
+/** The address of a page's list, with the search that the user has left there. */
+export function listHref(page, namespace) {
+  const last = lastShown.get(page);
+  return href(page, last?.namespace === namespace ? last : { namespace });
+}
 
 /** How many keys the shards of a namespace have last reported. Undefined: not known. */
 export function useKeyCount(name) {
@@ -30,14 +36,15 @@ export function ScopedPage({ page, title, description, params, usual, fits = () 
   const isOffered = (each) =>
     each.name !== JOBS_NAMESPACE && fits(each) && readablePrefixes(identity, each.name).length > 0;
   const offered = all.filter(isOffered).map((each) => each.name);
-  const name = params.namespace ?? [lastShown.get(page), usual, ...offered].find((each) => offered.includes(each));
+  const name =
+    params.namespace ?? [lastShown.get(page)?.namespace, usual, ...offered].find((each) => offered.includes(each));
   if (!identity || name === undefined) {
     const query = identity ? status : { error: status.error };
     return html`<${Page} title=${title} description=${description}>
       <${Card} flush><${Loaded} query=${query}>${() => empty}<//><//>
     <//>`;
   }
-  lastShown.set(page, name);
+  lastShown.set(page, { ...params, namespace: name });
   const prefixes = readablePrefixes(identity, name);
   const isNarrow = prefixes.length > 0 && !prefixes.includes("");
   const select = html`<${Select}

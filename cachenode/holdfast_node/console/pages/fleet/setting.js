@@ -1,16 +1,19 @@
 // The dialogs that change, add, unset or reset one setting. They write only if `desired` is what the user has seen.
 import {
   ApiError,
+  Button,
   Choice,
   Confirm,
   call,
   change,
+  Dialog,
   Field,
   html,
   Message,
   Notice,
   randomId,
   refused,
+  Sentence,
   Text,
   useRef,
   useState,
@@ -38,7 +41,10 @@ async function checkExists({ namespace, device }) {
   if (!item) throw refused("not_found", "There is no such device any more.");
 }
 
-/** Returns a function that sends an update. After an unknown outcome it retries the request with the same id. */
+/**
+ * Returns a function that sends an update, and returns the document after it. After an unknown outcome it retries the
+ * request with the same id.
+ */
 function useUpdate() {
   const unsettled = useRef(null);
   return async (request) => {
@@ -48,7 +54,8 @@ function useUpdate() {
     const waitedMs = earlier ? Math.max(1, Date.now() - earlier.at) : 0;
     try {
       if (request.ifRevision === "0") await checkExists(request);
-      await change("Devices/Update", { ...request, requestId: attempt.requestId, waitedMs });
+      const sent = { ...request, requestId: attempt.requestId, waitedMs, withDocuments: true };
+      return (await change("Devices/Update", sent)).current;
     } catch (error) {
       if (error.isOutcomeUnknown) unsettled.current = attempt;
       else if (unsettled.current) {
@@ -113,8 +120,10 @@ export function SettingDialog({ namespace, device, found, pointer: given, onChan
   const save = async () => {
     const replacePaths = json.startsWith("{") ? [`desired${pointer}`] : [];
     const resend = fields.get(pointer) === json;
+    const ifRevision = seen?.revision ?? "0";
+    let written;
     try {
-      await update({ namespace, device, desired: patch, replacePaths, resend, ifRevision: seen?.revision ?? "0" });
+      written = await update({ namespace, device, desired: patch, replacePaths, resend, ifRevision });
     } catch (error) {
       if (error.isOutcomeUnknown) throw error;
       if (error.reason === "CONDITION_FAILED") {
@@ -124,7 +133,7 @@ export function SettingDialog({ namespace, device, found, pointer: given, onChan
       setRefusal({ patch, message: error.message });
       throw new ApiError(error.code, "The cluster has refused this value.", error.detail);
     } finally {
-      onChanged();
+      onChanged(written);
     }
   };
 
@@ -162,29 +171,54 @@ async function checkDefault({ namespace, device, pointer, seen }) {
   }
 }
 
+/** The group may change in the instant after the check, and the schema may withhold a default. */
+function OtherResult({ found, seen, pointer, onClose }) {
+  const [before, now] = [seen, found].map((each) => fieldsOf(each.desired?.json).get(pointer));
+  const hasChanged = !isSameDefault(defaultAt(found, pointer), defaultAt(seen, pointer));
+  const cause = hasChanged ? "the default was changed at the same moment" : "another value applies in its place";
+  const why = defaultAt(found, pointer)?.problem ?? cause;
+  return html`<${Dialog} title="The reset had another result" onClose=${onClose}>
+    <div class="stack">
+      <p class="muted"><${Path} pointer=${pointer} /> of <${Text} value=${found.device} /></p>
+      <div class="preview">
+        <p><span class="preview-label muted">Was</span> <${Value} json=${before} /></p>
+        <p><span class="preview-label muted">Now</span> <${Value} json=${now} /></p>
+      </div>
+      <${Notice} tone="warn" title="This is not the value that was shown"><${Sentence} value=${why} /><//>
+      <div class="dialog-buttons"><${Button} onClick=${onClose}>OK<//></div>
+    </div>
+  <//>`;
+}
+
 /** Gives a field back to the device's groups. `found` is the live document. */
 export function ResetDialog({ namespace, device, found, pointer, onChanged, onClose }) {
   const [seen, setSeen] = useState(found);
   const update = useUpdate();
   const groupDefault = defaultAt(seen, pointer);
+  const [surprise, setSurprise] = useState();
+  const isAsShown = useRef(true);
   const reset = async () => {
+    let written;
     try {
       await checkDefault({ namespace, device, pointer, seen: groupDefault });
-      await update({ namespace, device, resetPaths: [pointer], ifRevision: seen.desired?.revision ?? "0" });
+      written = await update({ namespace, device, resetPaths: [pointer], ifRevision: seen.desired?.revision ?? "0" });
     } catch (error) {
       if (error.isOutcomeUnknown || error.reason !== "CONDITION_FAILED") throw error;
       throw new ApiError(error.code, "The settings were changed after you had opened this dialog.", error.detail);
     } finally {
-      onChanged();
+      onChanged(written);
     }
+    isAsShown.current = fieldsOf(written.desired?.json).get(pointer) === groupDefault?.value;
+    if (!isAsShown.current) setSurprise(written);
   };
+  if (surprise) return html`<${OtherResult} found=${surprise} seen=${seen} pointer=${pointer} onClose=${onClose} />`;
   const hasOtherDefault = found && !isSameDefault(defaultAt(found, pointer), groupDefault);
   const isOutdated = hasOtherDefault || (found && found.desired?.revision !== seen.desired?.revision);
   const effect = groupDefault
     ? html`The device follows the default of the group <${Text} value=${groupDefault.group} /> again.`
     : "No group of the device has a default for it now, so the device loses this setting.";
   return html`<${Confirm} title="Reset a setting" action="Reset" kind=${groupDefault ? "primary" : "danger"}
-    disabled=${!found || hasOtherDefault} onConfirm=${reset} onClose=${onClose}>
+    disabled=${!found || hasOtherDefault} onConfirm=${reset} onClose=${() => isAsShown.current && onClose()}>
     <p class="muted"><${Path} pointer=${pointer} /> of <${Text} value=${device} /></p>
     <div class="preview">
       <p><span class="preview-label muted">Now</span> <${Value} json=${fieldsOf(seen.desired?.json).get(pointer)} /></p>

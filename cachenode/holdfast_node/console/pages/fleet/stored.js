@@ -9,23 +9,33 @@ const AGING_MS = 3000;
 const VALUE_BYTES_A_MS = 25;
 const HISTORY_PAUSE_FACTOR = 200;
 const PAUSE_MAX_MS = 15_000;
+// A time to live and the shard's time are not read in the same instant.
+const DEADLINE_ERROR_MS = 250;
 
-/** `{item, ageMs}`: the KeyValue of a key if it exists, and in a mirror how old that may be. */
+/**
+ * `{item, ageMs, deadlineMs}`: the KeyValue of a key if it exists, in a mirror how old that may be, and about when it
+ * expires, or 0.
+ */
 export async function peek(namespace, key, signal, { keysOnly = false } = {}) {
   const range = { start: base64Of(key), end: base64Of(`${key}\0`) };
   const { header, page } = await call("Cache/Scan", { namespace, scan: { range, keysOnly } }, { signal });
-  return { item: page?.items?.[0], ageMs: header?.ageMs };
+  const item = page?.items?.[0];
+  const deadlineMs = item?.ttlMs ? Number(header?.stampMs ?? Date.now()) + Number(item.ttlMs) : 0;
+  return { item, ageMs: header?.ageMs, deadlineMs };
 }
 
 /**
  * Polls the revision of a key, and calls `load(signal)` only when it has changed. The query's data is
- * that of `peek`, without the value, and `content`: the result of `load`, which is absent if the key is.
+ * that of `peek`, without the value, and `content`: the result of `load`, which is absent if the key is. With
+ * `isBehind`, the key was written since that result. `deadlineMs` moves only with a change of the time to live.
  * `ages(content)`: it can change without the key, so it is loaded again every few seconds.
  */
 export function useStored(namespace, key, load, ages = () => false) {
   const kept = useRef({});
+  const deadline = useRef(0);
   const look = async (signal) => {
-    const { item, ageMs } = await peek(namespace, key, signal, { keysOnly: true });
+    const { item, ageMs, deadlineMs } = await peek(namespace, key, signal, { keysOnly: true });
+    if (Math.abs(deadlineMs - deadline.current) > DEADLINE_ERROR_MS) deadline.current = deadlineMs;
     const isOutdated = item?.revision !== kept.current.revision || Date.now() >= kept.current.validUntil;
     if (!item) kept.current = {};
     else if (isOutdated && Date.now() >= (kept.current.pausedUntil ?? 0)) {
@@ -34,7 +44,8 @@ export function useStored(namespace, key, load, ages = () => false) {
       const validUntil = ages(content) ? Date.now() + AGING_MS : Infinity;
       kept.current = { revision: item.revision, content, validUntil, pausedUntil: Date.now() + pauseMs };
     }
-    return { item, ageMs, content: kept.current.content };
+    const { content, revision } = kept.current;
+    return { item, ageMs, deadlineMs: deadline.current, content, isBehind: revision !== item?.revision };
   };
   const query = usePoll(look, [namespace, key], { everyMs: LOOK_MS });
   const refresh = () => {
@@ -46,7 +57,8 @@ export function useStored(namespace, key, load, ages = () => false) {
 
 /**
  * A history makes a node search its whole shard. So it is read again only when `version` has changed, and after a
- * pause. When `ownChanges` rises, it is read immediately: the user looks for that change.
+ * pause. When `ownChanges` rises, it is read immediately: the user looks for that change. Until then the query
+ * `isBehind`.
  */
 export function useChanges(method, request, version, ownChanges = 0) {
   const load = async (signal) => {
@@ -65,5 +77,5 @@ export function useChanges(method, request, version, ownChanges = 0) {
   useEffect(() => {
     if (ownChanges > 0) query.refresh();
   }, [ownChanges]);
-  return query;
+  return { ...query, isBehind: isOutdated };
 }

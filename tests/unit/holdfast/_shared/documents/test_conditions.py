@@ -79,6 +79,7 @@ def test_verdicts(condition, value, verdict):
         ("reported/a=TRUE", "true"), ("reported/a=\u201ceco\u201d", "double quotes"),
         ("reported/a=1 OR reported/a=2", "PATH in"), ("reported/a IS NULL", "=null"),
         ("eq(attributes/a,1)", "PATH"), ("reported//a=1", "as reported/a"),
+        ("site=oslo", "labels/site"),
     ],
     ids=lambda text: text[:20],
 )  # fmt: skip
