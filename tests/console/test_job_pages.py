@@ -342,7 +342,7 @@ def others(node, tmp_path_factory):
             namespaces = ["things"]
             [destinations.shop]
             url = "{postgres.url}"
-            namespaces = ["cache"]
+            namespaces = ["cache", "lamps"]
             follow.lamps = ["lamps"]
             [destinations.eu]
             endpoints = "{source.endpoints}"
@@ -371,7 +371,8 @@ def test_mqtt_connections_are_shown_selected_and_forgotten_with_their_bridge(pag
         links = page.get_by_role("table", name="Devices").get_by_role("link")
         expect(links).to_have_text(["on"])
         links.press("Enter")
-        expect(page.locator(".notice")).to_contain_text(re.compile("last request was rejected.*400"))
+        expect(page.locator(".notice")).to_contain_text("Its last request was rejected")
+        expect(page.locator(".notice")).to_contain_text(MARKUP)
         expect(page.locator(".facts .badge")).to_have_text("connected")
         expect(page.locator("main img")).to_have_count(0)
         check_accessibility(page)
@@ -390,6 +391,8 @@ def test_a_mirror_shows_its_age_and_offers_no_change(page, node, others):
     expect(row(page, "Fields", "level")).to_contain_text("2345")
     expect(page.locator(".notice")).to_contain_text(others.source.endpoints)
     expect(page.get_by_role("button", name=re.compile("Change|Add"))).to_have_count(0)
+    page.route("**/*.Cache/Scan", lambda route: route.abort())
+    expect(page.locator(".notice")).to_contain_text("possibly old")
     page.goto(node.url("jobs"))
     expect(row(page, "Jobs", "copy/")).to_contain_text(re.compile("mirror.*running.*eu.*following"))
     page.goto(node.url("namespaces?name=copy"))
@@ -403,7 +406,7 @@ def test_write_behind_shows_what_waits_and_what_is_set_aside(page, node, others)
     node.put(b"user/1", b'{"name": "Ann"}')
     node.put(b"user/2", b'{"name": null}')
     page.goto(node.url("jobs"))
-    job, queue = row(page, "Jobs", "cache/users"), row(page, "Consumers", "cache/users")
+    job, queue = row(page, "Jobs", "cache/users"), row(page, "Consumers", "write-behind.users")
     expect(job).to_contain_text(re.compile("running.*storing in users.*1 change set aside"))
     expect(queue.locator("[data-label='Set aside']")).to_have_text("1")
     node.run("job pause users -n cache")

@@ -179,7 +179,7 @@ export function Device({ namespace, device }) {
     description=${html`Device in <${Text} value=${namespace} />`}
     parent=${{ label: "Devices", href: listHref("devices", namespace) }}>
     <${TableNotice} namespace=${namespace} />
-    <${MirrorNotice} namespace=${namespace} ageMs=${query.data?.ageMs} />
+    <${MirrorNotice} namespace=${namespace} query=${query} />
     <${Loaded} query=${query}>${content}<//>
     ${
       editing &&

@@ -1,6 +1,7 @@
 // The end of the page of a device or a key: its changes, and the commands that show the same.
 import { Card, Commands, Empty, format, html, Loaded, Table, Text, Time, useSession } from "../../kit.js";
 import { GroupName, RolloutName } from "./cells.js";
+import { useMirror } from "./mirror.js";
 
 const PAGE_ROWS = 10;
 
@@ -25,6 +26,7 @@ function When({ ms }) {
 /** `query` is from useChanges. The card adds who and when to `columns`, if that is known. */
 export function HistoryCard({ namespace, query, columns, timeOf, actions }) {
   const first = useSession().identity?.enabled ? "" : "enable access control and ";
+  const mirror = useMirror(namespace);
   const table = ({ changes = [], more, oldestRevision }) => {
     const author = { title: "By", cell: (row) => html`<${Author} row=${row} namespace=${namespace} />` };
     const time = { title: "When", cell: (row) => html`<${When} ms=${timeOf(row)} />` };
@@ -34,6 +36,7 @@ export function HistoryCard({ namespace, query, columns, timeOf, actions }) {
       more && "The command line shows older changes. ",
       !more && oldestRevision && `Changes up to revision ${oldestRevision} are no longer kept. `,
       changes.length > 0 &&
+        !mirror &&
         !changes.some((row) => row.author) &&
         html`To record who makes changes, ${first}run <code>holdfast auth namespace ${namespace} --authors</code>.`,
     ];
@@ -43,7 +46,7 @@ export function HistoryCard({ namespace, query, columns, timeOf, actions }) {
       ${remarks.some(Boolean) && html`<div class="table-footer muted"><p>${remarks}</p></div>`}
     `;
   };
-  const title = html`History ${query.isBehind && html`<span class="muted small">newer changes will follow</span>`}`;
+  const title = html`History ${query.isBehind && html`<span class="muted small">updating</span>`}`;
   return html`<${Card} title=${title} actions=${actions} flush><${Loaded} query=${query}>${table}<//><//>`;
 }
 

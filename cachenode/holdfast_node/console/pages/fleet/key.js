@@ -145,7 +145,7 @@ export function Key({ namespace, name }) {
     description=${html`Key in <${Text} value=${namespace} />`}
     parent=${{ label: "Keys", href: listHref("keys", namespace) }}
     actions=${html`<${KeyChanges} namespace=${namespace} name=${name} query=${query} onChanged=${changed} />`}>
-    <${MirrorNotice} namespace=${namespace} ageMs=${query.data?.ageMs} />
+    <${MirrorNotice} namespace=${namespace} query=${query} />
     <${Loaded} query=${query}>${show}<//>
   <//>`;
 }

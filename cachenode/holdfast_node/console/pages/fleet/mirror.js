@@ -14,18 +14,17 @@ export function useMirror(name) {
   return mirror?.role in TITLES ? mirror : undefined;
 }
 
-/** `ageMs` is that of the latest answer. Without one, it is the age that the cluster's status has for the mirror. */
-export function MirrorNotice({ namespace, ageMs: given }) {
+/** `query` is from useStored, and has the age of what the page shows. Without it, the age is that of the mirror. */
+export function MirrorNotice({ namespace, query }) {
   const mirror = useMirror(namespace);
   const status = useStatus();
   const ageS = status.data?.namespaces?.find((each) => each.namespace.name === namespace)?.mirrorAgeS;
-  const ageMs = status.isOld ? undefined : (given ?? 1000 * ageS);
+  const ageMs = query ? query.data?.ageMs : 1000 * ageS;
   if (!mirror) return null;
-  const age = ageMs > 0 && ageMs < UNKNOWN_AGE_MS ? `up to ${format.duration(ageMs)} old` : "possibly old";
+  const isKnown = !(query ?? status).isOld && ageMs > 0 && ageMs < UNKNOWN_AGE_MS;
+  const age = isKnown ? `up to ${format.duration(ageMs)} old` : "possibly old";
   const isOutdated = mirror.role === "ROLE_SUPERSEDED";
-  const state = isOutdated
-    ? "Its keys are not shown"
-    : `${given === undefined ? "Its data is" : "What you see is"} ${age}`;
+  const state = isOutdated ? "Its keys are not shown" : `${query ? "What you see is" : "Its data is"} ${age}`;
   return html`<${Notice} tone="warn" title=${TITLES[mirror.role]}>
     ${state}, and cannot be changed here. The other cluster is <${Text} value=${mirror.peer} />.
   <//>`;
