@@ -360,6 +360,27 @@ def test_a_deletion_that_the_browser_sends_twice_succeeds(page, node):
     expect(page.get_by_role("dialog")).to_be_hidden()
 
 
+def test_a_withheld_default_is_shown_with_its_reason(page, node):
+    """The group is one of many, which the list shows in parts."""
+    node.run("namespace create many --noevict --replicas 1")
+    groups = [{"name": f"g{n}", "selection": {"prefix": f"{n}/"}, "values": '{"fan": 1}'} for n in range(60)]
+    node.call("Groups/Apply", namespace="many", groups=groups)
+    node.call("Devices/SetSchema", namespace="many", schema='{"maxProperties": 1}')
+    node.call("Devices/Update", namespace="many", device="59/full", desired='{"own": 1}')
+    page.goto(node.url("groups?namespace=many"))
+    expect(page.locator(".table-footer")).to_contain_text("50 of 60")
+    check_accessibility(page)
+    page.get_by_label("Name, prefix or label").fill("59/")
+    expect(page.get_by_role("table", name="Groups").get_by_role("link")).to_have_text(["g59"])
+    page.get_by_role("link", name="g59").click()
+    expect(row(page, "Default problems", "59/full")).to_contain_text("schema")
+    page.get_by_role("link", name="Search among them").click()
+    expect(page.get_by_role("checkbox", name="Default problems")).to_be_checked()
+    page.get_by_role("link", name="59/full").click()
+    expect(row(page, "Fields", "fan")).to_contain_text(re.compile("1 of group g59: withheld: .*schema"))
+    expect(page.get_by_role("button", name="Reset fan")).to_have_count(0)
+
+
 def test_a_namespace_that_takes_no_writes_offers_no_change(page, node):
     """It names the cluster that does."""
     node.run("namespace create moved --noevict --replicas 1")

@@ -195,27 +195,6 @@ def test_a_change_that_stands_shows_its_rewriting_and_has_no_abort(page, node):
     node.run("rollout pause slow -n fleet")
 
 
-def test_a_withheld_default_is_shown_with_its_reason(page, node):
-    """The group is one of many, which the list shows in parts."""
-    node.run("namespace create many --noevict --replicas 1")
-    groups = [{"name": f"g{n}", "selection": {"prefix": f"{n}/"}, "values": '{"fan": 1}'} for n in range(60)]
-    node.call("Groups/Apply", namespace="many", groups=groups)
-    node.call("Devices/SetSchema", namespace="many", schema='{"maxProperties": 1}')
-    node.call("Devices/Update", namespace="many", device="59/full", desired='{"own": 1}')
-    page.goto(node.url("groups?namespace=many"))
-    expect(page.locator(".table-footer")).to_contain_text("50 of 60")
-    check_accessibility(page)
-    page.get_by_label("Name, prefix or label").fill("59/")
-    expect(page.get_by_role("table", name="Groups").get_by_role("link")).to_have_text(["g59"])
-    page.get_by_role("link", name="g59").click()
-    expect(row(page, "Default problems", "59/full")).to_contain_text("schema")
-    page.get_by_role("link", name="Search among them").click()
-    expect(page.get_by_role("checkbox", name="Default problems")).to_be_checked()
-    page.get_by_role("link", name="59/full").click()
-    expect(row(page, "Fields", "fan")).to_contain_text(re.compile("1 of group g59: withheld: .*schema"))
-    expect(page.get_by_role("button", name="Reset fan")).to_have_count(0)
-
-
 def test_devices_that_keep_an_undone_value_are_named(page, node):
     """The device hangs, so `undone` must not look like a success: on its page, and in the list."""
     node.update("hung", reported={"gain": 1})
@@ -254,6 +233,10 @@ def test_a_device_that_may_still_run_a_deleted_setting_is_not_in_sync(page, node
     node.call("Rollouts/Change", namespace="fleet", name="sticks", action="ACTION_UNDO")
     expect(page.locator(".page-title .badge")).to_have_text("unconfirmed")
     expect(page.locator(".notice")).to_contain_text("has not confirmed gain")
+    page.goto(node.url("jobs"))
+    expect(row(page, "Jobs", "fleet/sticks").locator("[data-label=Progress]")).to_have_text(
+        "taking the change back"
+    )
 
 
 def test_an_automatic_abort_is_confirmed_and_its_undo_has_its_own_verdicts(page, node):
@@ -447,5 +430,5 @@ def test_a_table_that_owns_the_settings_is_named_first(page, node, others):
     expect(row(page, "Fields", "level")).to_contain_text(re.compile("2345.*from its row"))
     expect(page.get_by_role("button", name=re.compile("Change|Add|Reset"))).to_have_count(0)
     check_accessibility(page)
-    node.run("follow delete lamps --confirm lamps -n lamps")
+    node.run("follow delete lamps --uninstall -n lamps")
     expect(page.get_by_role("button", name="Change level")).to_be_visible()

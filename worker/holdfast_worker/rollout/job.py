@@ -345,15 +345,14 @@ class Rollout:
 
     def _report(self) -> None:
         state = self._state
+        if not self._is_running:
+            self._run.report(doing="taking the change back", done=None, total=None)
+            return
         total = sum(state.counts.values()) or self._settings.total  # devices come and go
         doing, done = f"stage {state.stage}", state.counts.get(Outcome.SUCCEEDED, 0)
-        if not self._is_running:
-            doing = "taking the change back"
-        elif self._has_stood:
+        if self._has_stood:
             doing, done = "rewriting the members", max(0, total - state.counts.get(Outcome.WAITING, 0))
-        self._run.report(
-            doing=state.ended if state.ended and self._is_running else doing, done=done, total=total
-        )
+        self._run.report(doing=state.ended or doing, done=done, total=total)
 
 
 def _with_refusals(counts: dict[str, int]) -> dict[str, int]:

@@ -33,6 +33,9 @@ const pathOf = ({ namespace, name }) => `${namespace}/${name}`;
 /** The job of an aborted rollout is done too, but that word would read as a success. */
 const phaseOf = ({ kind, phase }) => (kind === "rollout" && phase === "done" ? "ended" : phase);
 
+/** There can be hundreds of ended rollouts, which must not push the other jobs off the page. */
+const endedLast = (jobs) => jobs.toSorted((one, other) => (one.phase === "done") - (other.phase === "done"));
+
 function jobName(job) {
   const { namespace, name } = job;
   return job.kind === "rollout"
@@ -158,7 +161,7 @@ export function JobsPage() {
   const mayManage = administersAny(useSession().identity);
   const tables = ({ jobs = [], workers }) => html`
     <${Card} flush>
-      <${Table} label="Jobs" columns=${jobColumns(jobs, consumers, progressCell)} rows=${jobs} rowKey=${pathOf} empty=${noJobs} />
+      <${Table} label="Jobs" columns=${jobColumns(jobs, consumers, progressCell)} rows=${endedLast(jobs)} rowKey=${pathOf} empty=${noJobs} />
     <//>
     ${
       (workers || mayManage) &&
