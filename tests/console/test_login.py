@@ -119,7 +119,13 @@ def test_a_reset_names_its_user_beside_the_group(page, rights_cluster, support):
     cluster = rights_cluster
     cluster.run("auth namespace fleet --authors")
     cluster.run("device set lamp tz=own -n fleet")
-    cluster.run("rollout start zones tz=UTC --prefix lamp --standing --canary 100% -n fleet", None)
+    group = {"name": "zones", "selection": {"prefix": "lamp"}, "values": '{"tz": "UTC"}'}
+    applied = page.request.post(  # the command would wait for a worker
+        f"https://{cluster.address(1)}/holdfast.v1.Groups/Apply",
+        headers={"Authorization": f"Bearer {cluster.token}"},
+        data={"namespace": "fleet", "groups": [group], "stages": {"canaryPercent": 100}},
+    )
+    assert applied.ok, applied.text()
     page.goto(cluster.url("devices?namespace=fleet&device=lamp"))
     log_in(page, support)
     unlock(page)
