@@ -133,3 +133,13 @@ def test_a_reset_names_its_user_beside_the_group(page, rights_cluster, support):
     page.get_by_role("button", name="Reset", exact=True).click()
     authors = page.get_by_role("table", name="History").locator("[data-label=By]")
     expect(authors.first).to_contain_text("support, group zones")
+
+    def add_rollout(route):
+        """Names a rollout too, as for a value that is still being tried. That would need a worker."""
+        answer = route.fetch().json()
+        answer["changes"][0]["rollout"] = "zones-2"
+        route.fulfill(json=answer)
+
+    page.route("**/*.Devices/History", add_rollout)
+    page.get_by_role("button", name="Desired", exact=True).click()
+    expect(authors.first).to_have_text("support, group zones, rollout zones-2")
