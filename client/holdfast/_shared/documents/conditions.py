@@ -85,7 +85,7 @@ def _guess(text: str) -> str:
     if (root := "labels" if first in ("tags", "attributes", "label") else first) in ROOTS:
         return "/".join([root, *(names[1:] or ["firmware"])])
     if names == [text]:  # a bare name, as --label takes it
-        return f"labels/{text} or reported/{text}"
+        return f"reported/{text} or labels/{text}"
     return "/".join(["reported", *(names or ["firmware"])])
 
 
