@@ -113,3 +113,33 @@ def test_pages_explain_missing_permissions(page, rights_cluster):
     expect(page.get_by_role("table", name="Tokens")).to_contain_text("reader")
     assert token not in page.content()
     check_accessibility(page)
+
+
+def test_a_reset_names_its_user_beside_the_group(page, rights_cluster, support):
+    cluster = rights_cluster
+    cluster.run("auth namespace fleet --authors")
+    cluster.run("device set lamp tz=own -n fleet")
+    group = {"name": "zones", "selection": {"prefix": "lamp"}, "values": '{"tz": "UTC"}'}
+    applied = page.request.post(  # the command would wait for a worker
+        f"https://{cluster.address(1)}/holdfast.v1.Groups/Apply",
+        headers={"Authorization": f"Bearer {cluster.token}"},
+        data={"namespace": "fleet", "groups": [group], "stages": {"canaryPercent": 100}},
+    )
+    assert applied.ok, applied.text()
+    page.goto(cluster.url("devices?namespace=fleet&device=lamp"))
+    log_in(page, support)
+    unlock(page)
+    page.get_by_role("button", name="Reset tz").click()
+    page.get_by_role("button", name="Reset", exact=True).click()
+    authors = page.get_by_role("table", name="History").locator("[data-label=By]")
+    expect(authors.first).to_contain_text("support, group zones")
+
+    def add_rollout(route):
+        """Names a rollout too, as for a value that is still being tried. That would need a worker."""
+        answer = route.fetch().json()
+        answer["changes"][0]["rollout"] = "zones-2"
+        route.fulfill(json=answer)
+
+    page.route("**/*.Devices/History", add_rollout)
+    page.get_by_role("button", name="Desired", exact=True).click()
+    expect(authors.first).to_have_text("support, group zones, rollout zones-2")
