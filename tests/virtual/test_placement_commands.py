@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 
+import grpc
 import pytest
 from holdfast.errors import InvalidError
-from holdfast.v1 import cluster_pb2
+from holdfast.v1 import backup_pb2, cluster_pb2
 from holdfast.v1 import placement_pb2 as pb
+from holdfast.v1.backup_pb2_grpc import BackupStub
 
 from tests.virtual.scenarios import nodes_of, outside, with_cluster
 from tests.virtual.world import until
@@ -81,6 +83,9 @@ async def test_a_drain_names_a_cordon_and_old_ids_lead_to_the_new_shards(cluster
     for call in (admin.transfer_leader(shard.group), admin.move_shard(shard.group, [1, 2, 3])):
         with pytest.raises(InvalidError, match=f"shard {shard.group} is now shards {halves[0]}, {halves[1]}"):
             await call
+    backup = BackupStub(cluster.stubs(drained).channel)
+    with pytest.raises(grpc.RpcError, match=f"shard {shard.group} is now shards"):
+        await backup.ReadShard(backup_pb2.ReadShardRequest(group=shard.group)).read()
     request = cluster_pb2.ListEventsRequest(group=shard.group, kinds=["plan"])
     split, move = (await cluster.stubs(drained).cluster.ListEvents(request)).events
     assert f"as shard {moved.group}:" in move.text

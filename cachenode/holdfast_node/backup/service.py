@@ -14,6 +14,7 @@ from holdfast._shared.retry import Policy
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.v1 import backup_pb2 as pb
+from holdfast.v1.placement_pb2 import GetSuccessorsRequest
 from holdfast_raft.errors import RaftError
 
 from holdfast_node.backup.catalog import CatalogCalls, cluster_known_for, require_restore
@@ -31,6 +32,7 @@ from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.rpc.callbacks import caught_up, result_of
 from holdfast_node.rpc.permissions import authorize
 from holdfast_node.rpc.placement.access_service import AccessWriter
+from holdfast_node.rpc.placement.plan_calls import get_successors
 from holdfast_node.shard.errors import from_raft, stopped
 from holdfast_node.shard.shard import Shard
 
@@ -39,6 +41,7 @@ READERS_MAX = 4
 STALLED_S = 120.0
 """Timeout for a stalled reader, whose image keeps old values in memory."""
 MEMORY_CHECK_S = 0.1
+SUCCESSORS_S = 1.0
 PROPOSAL_S = 10.0
 COUNT_S = 3.0
 """How long a write of records and a count of keys may take, unless the caller's deadline is later."""
@@ -57,6 +60,7 @@ class BackupService:
         self._context = context
         self._core = core
         self._forwarder = forwarder
+        self._leader = writer.leader
         self._catalog = CatalogCalls(context, core, writer, self._count)
         self._readers = asyncio.Semaphore(READERS_MAX)
 
@@ -75,8 +79,21 @@ class BackupService:
             raise error(Reason.WRONG_SHARD, f"shard {group} has no replica on this node")
         return shard
 
+    async def _refuse_earlier_id(self, group: int, call: Call) -> None:
+        """Raises WRONG_SHARD with the successors of a shard that has ended, if the placement leader answers."""
+        if self._context.routing.group(group) is not None or self._context.routing.map.group(group):
+            return
+        request = GetSuccessorsRequest(group=group)
+        try:
+            answer = await self._leader.if_led(get_successors, request, call, within_s=SUCCESSORS_S)
+        except HoldfastError:
+            return
+        if answer is not None and answer.explanation:
+            raise error(Reason.WRONG_SHARD, answer.explanation)
+
     async def _read_shard(self, request: pb.ReadShardRequest, call: Call) -> None:
         await cluster_known_for(call, self._context)
+        await self._refuse_earlier_id(request.group, call)
         shard = self._shard(request.group)
         if self._readers.locked():
             raise error(Reason.BUSY, f"this node is sending {READERS_MAX} shards", retry_after_ms=1000)

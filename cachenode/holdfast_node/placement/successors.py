@@ -23,7 +23,7 @@ class Successors(NamedTuple):
     """What became of a shard or of the placement group.
 
     Attributes:
-        shards: The shards that have its keys now, in key order. It is empty if they no longer exist.
+        shards: The shards that have its keys now, in key order. It is empty if one of them is not known.
         plans: The plans that led to them, oldest first. It is empty if `group` is a current id.
     """
 
@@ -73,17 +73,20 @@ def successors_of(content: Content, group: int, field: str = "group") -> Success
     original = next(source for source in ended_by[group].sources if source.group == group)
     plans: dict[int, Plan] = {}
     shards = []
+    is_complete = True
     pending = [group]
     while pending:
         number = pending.pop()
         if shard := content.find_group(number):
             shards.append(shard)
-        elif (plan := ended_by.get(number)) and plan.id not in plans:
+        elif (plan := ended_by.get(number)) is None:
+            is_complete = False
+        elif plan.id not in plans:
             plans[plan.id] = plan
             pending.extend(target.group for target in plan.targets if _overlap(original, target))
-    shards.sort(key=lambda shard: shard.start)
+    in_key_order = tuple(sorted(shards, key=lambda shard: shard.start)) if is_complete else ()
     oldest_first = tuple(plans[number] for number in sorted(plans))
-    return Successors(group, ended_by[group].namespace, tuple(shards), oldest_first)
+    return Successors(group, ended_by[group].namespace, in_key_order, oldest_first)
 
 
 def _plans_by_source(content: Content) -> dict[int, Plan]:

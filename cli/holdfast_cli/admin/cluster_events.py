@@ -10,7 +10,7 @@ from holdfast._shared.hosts import host_of
 from holdfast_cli.admin import hosts
 from holdfast_cli.calls import call_admin
 from holdfast_cli.commands import Options, cluster_options
-from holdfast_cli.lazy import cluster_pb2, survey
+from holdfast_cli.lazy import cluster_pb2, placement_pb2, survey
 from holdfast_cli.output import (
     Columns,
     Fields,
@@ -59,13 +59,15 @@ def _lasted(event: Fields) -> str | None:
     return texts.get(event["state"])
 
 
-async def _list_host_events(admin: Connection, request: ListEventsRequest) -> ListEventsResponse:
-    """Lists the events about the nodes of `request.host`.
+async def _list_events(admin: Connection, request: ListEventsRequest) -> ListEventsResponse:
+    """Lists the events, and refuses an unknown shard or host.
 
     A host that has been removed is known only from its events, so only a host without any can be unknown.
     """
+    if request.group:  # a node that lacks this method would ignore `group`, and list all events
+        await admin.get_successors(placement_pb2.GetSuccessorsRequest(group=request.group))
     answer = await admin.list_events(request)
-    if not answer.events:
+    if request.host and not answer.events:
         nodes, _ = await survey.nodes(admin)
         hosts.named(request.host, nodes)  # refuses an unknown host
     return answer
@@ -117,10 +119,9 @@ def events(
     )  # fmt: skip
     if isinstance(node, str):
         request.host = node
-        answer = call_admin(options, lambda admin: _list_host_events(admin, request))
     else:
         request.node = node or 0
-        answer = call_admin(options, lambda admin: admin.list_events(request))
+    answer = call_admin(options, lambda admin: _list_events(admin, request))
     rows = [json_fields(event, _FIELDS) | {"host": host_of(event.address) or None} for event in answer.events]
     columns: Columns[Fields] = {
         "TIME": lambda row: time_text(_when_ms(row)),

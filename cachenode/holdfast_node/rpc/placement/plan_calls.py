@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 from holdfast._shared.protocol.shard_messages import shard_message
-from holdfast.errors import HoldfastError, Reason
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.placement.admin_merges import merge_command, split_warnings
@@ -17,7 +18,7 @@ from holdfast_node.placement.content import Answer
 from holdfast_node.placement.obstacles import Obstacles
 from holdfast_node.placement.plan import BY_ADMIN, Plan
 from holdfast_node.placement.policies.planner import propose
-from holdfast_node.placement.successors import current_id, successors_of, unknown_shard
+from holdfast_node.placement.successors import Successors, current_id, successors_of, unknown_shard
 from holdfast_node.requests import messages
 from holdfast_node.rpc.placement import convert as placement_convert
 from holdfast_node.rpc.placement.leader import LeaderCalls, Leading
@@ -26,6 +27,8 @@ PLANS_DEFAULT = 100
 PLANS_MAX = 1000
 ATTEMPTS_MAX = 10
 """How often a request is planned if other plans keep changing the map before its command is applied."""
+_OF_THE_MAP = (Reason.BUSY, Reason.CONDITION_FAILED, Reason.INVALID)
+"""The refusals that depend on the shards and their plans."""
 
 Propose = Callable[[Leading, Command, bool], Awaitable[Answer]]
 Request = pb.SplitShardRequest | pb.MergeShardsRequest | pb.MoveShardRequest
@@ -39,14 +42,24 @@ class PlanCalls:
         self._propose_if_it_fits = propose_if_it_fits
 
     async def reshape(self, leading: Leading, request: Request) -> Any:
-        """Serves a split, merge or move, and plans it again if another plan has overtaken it."""
+        """Serves a split, merge or move. A refusal also says what became of the earlier ids in the request."""
+        try:
+            return await self._reshape_until_current(leading, request)
+        except HoldfastError as refused:
+            if refused.reason not in _OF_THE_MAP:
+                raise
+            unsaid = [text for text in _explanations(leading, request) if text not in refused.message]
+            raise error(refused.reason, "; ".join([*unsaid, refused.message]), field=refused.field) from None
+
+    async def _reshape_until_current(self, leading: Leading, request: Request) -> Any:
+        """Plans the request again whenever another plan has overtaken it."""
         for _ in range(ATTEMPTS_MAX - 1):
             planned_at = leading.state.epoch, leading.state.next_plan
             try:
                 return await self._reshape(leading, request)
             except HoldfastError as refused:
                 was_overtaken = planned_at != (leading.state.epoch, leading.state.next_plan)
-                if not was_overtaken or refused.reason not in (Reason.BUSY, Reason.CONDITION_FAILED):
+                if not was_overtaken or refused.reason not in _OF_THE_MAP:
                     raise
             if (later := await self._leader.confirmed(leading.call)) is None:
                 raise self._leader.not_leading()
@@ -59,9 +72,10 @@ class PlanCalls:
         group = current_id(leading.state, request.group, "group")
         if isinstance(group, Refusal):
             raise placement_convert.refusal(group)
-        request.group = group
         planner = AdminPlanner(leading.state, leading.loads, leading.now_ms)
-        shape = placement_convert.requested_shape(planner, request)
+        followed = copy.deepcopy(request)
+        followed.group = group
+        shape = placement_convert.requested_shape(planner, followed)
         command = StartPlan(shape, BY_ADMIN, leading.now_ms, by_hand=True)
         plan = await self._start(leading, command, dry_run=request.dry_run)
         response = pb.MoveShardResponse if isinstance(request, pb.MoveShardRequest) else pb.SplitShardResponse
@@ -98,6 +112,13 @@ class PlanCalls:
         answer = await self._leader.propose(leading, command, dry_run=False)
         assert answer.plan is not None, "a plan that was named"
         return pb.CancelPlanResponse(plan=_message(leading, answer.plan))
+
+
+def _explanations(leading: Leading, request: Request) -> list[str]:
+    """Describes what became of each earlier id in a request."""
+    groups = {request.group, request.other} if isinstance(request, pb.MergeShardsRequest) else {request.group}
+    found = (successors_of(leading.state, group) for group in sorted(groups))
+    return [each.explanation() for each in found if isinstance(each, Successors) and each.plans]
 
 
 def _first_step(leading: Leading, command: QueueMerge) -> str:

@@ -58,6 +58,15 @@ def test_a_deleted_shard_has_no_successors():
     assert "ended in a deletion" in refusal(current_id(world.state, 2, "group")).message
 
 
+def test_the_half_that_a_recovery_has_kept_is_not_taken_for_the_whole_shard():
+    """A recovery keeps the ended plans, and gives each shard that it rebuilds a new id."""
+    world = on_hosts("abcd", (1, 2, 3), (1, 2, 3))
+    rebuilt, _ = carry_out(world, "split_at", 2, b"\x00a")
+    world.state.shards[1000] = world.state.shards.pop(rebuilt)._replace(group=1000)
+
+    assert "or a recovery" in refusal(current_id(world.state, 2, "group", follows_merges=True)).message
+
+
 def test_only_the_ids_of_the_stored_plans_are_known():
     world, group = on_hosts("abcd", (1, 2, 3)), 2
     for turn in range(ENDED_MAX + 1):
