@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from holdfast._shared.text import count_text
 from holdfast.errors import Reason
 
 from holdfast_node.config import NODES_MAX
@@ -248,9 +249,9 @@ def _changes(content: Content, before: Node, after: Node) -> str:
     if before.cordoned_until_ms != after.cordoned_until_ms:
         changes.append("cordoned" if after.cordoned_until_ms else "no longer cordoned")
     if before.draining != after.draining:
-        replicas = len(content.groups_on(after.id))
+        replicas = count_text(len(content.groups_on(after.id)), "replica")
         changes.append(
-            f"its {replicas} replicas will be moved to other nodes" if after.draining else "no longer drained"
+            f"its {replicas} will be moved to other nodes" if after.draining else "no longer drained"
         )
     return f"node {after.id}: " + ("; ".join(changes) or "no change")
 

@@ -374,10 +374,12 @@ def cancel(content: Content, c: CancelPlan) -> Result:
 
 
 def _cancel_queued(content: Content, queued: Plan, c: CancelPlan) -> Result:
-    """Cancels a queued merge. If a plan is carrying it out, that plan decides how both end."""
+    """Cancels a queued merge and its move. If a plan is merging its shards, that plan decides how both end."""
     if running := content.merge_of(queued.source_groups):
         result = cancel(content, c._replace(plan=running.id))
         return result if isinstance(result, Refusal) else result._replace(plan=queued)
+    for moving in [plan for plan in content.plans.values() if queued_merges.is_move_for(queued, plan)]:
+        cancel(content, c._replace(plan=moving.id))  # if it is too late for that, the move finishes
     plan = queued_merges.cancel(content, queued, (c.why or _REQUESTED)[:REASON_CHARACTERS_MAX], c.when_ms)
     # The planner may just have proposed the merge. A new epoch makes that proposal fail.
     return Answer(content.step_epoch(), f"plan {plan.id} is in {plan.phase.name}", plan=plan)

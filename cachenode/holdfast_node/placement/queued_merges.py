@@ -7,7 +7,7 @@ refuses the Seal of every plan below the last one that it has aborted.
 
 Invariants:
 - The sources of a queued merge are neighbours in the map, or the sources of an open merge.
-- It ends as that merge does. It is cancelled if one of its shards is split.
+- It ends as that merge does. It is cancelled if one of its shards is split, or if its move is cancelled.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from holdfast.errors import Reason
 
 from holdfast_node.placement.cluster import Refusal
 from holdfast_node.placement.content import Content
-from holdfast_node.placement.plan import Kind, Phase, Plan
+from holdfast_node.placement.plan import BY_ADMIN, Kind, Phase, Plan
 
 QUEUED_MAX = 64
 
@@ -27,6 +27,16 @@ def limit_refusal(content: Content) -> Refusal | None:
         return None
     message = f"{QUEUED_MAX} merges are waiting, which is the limit: see `holdfast plan list`"
     return Refusal(Reason.BUSY, message)
+
+
+def reason_for(queued: Plan) -> str:
+    """Returns how the reasons of the plans that the planner starts for a queued merge begin."""
+    return f"{BY_ADMIN} in plan {queued.id}"
+
+
+def is_move_for(queued: Plan, plan: Plan) -> bool:
+    """Returns whether the planner has started `plan` to bring the shards of a queued merge together."""
+    return plan.kind is Kind.MOVE and plan.reason.startswith(f"{reason_for(queued)},")
 
 
 def follow_map(content: Content, plan: Plan, when_ms: int) -> None:
@@ -45,13 +55,12 @@ def follow_map(content: Content, plan: Plan, when_ms: int) -> None:
 
 
 def end_with(content: Content, plan: Plan) -> None:
-    """Ends the queued merge that `plan`, which has just ended, was carrying out."""
+    """Ends the queued merge that `plan`, which has just ended, was carrying out or has failed to prepare."""
     for queued in list(content.queued_merges.values()):
-        if set(queued.source_groups) != set(plan.source_groups):
-            continue
-        if plan.phase is Phase.CANCELLED:
+        is_its_merge = set(queued.source_groups) == set(plan.source_groups)
+        if plan.phase is Phase.CANCELLED and (is_its_merge or is_move_for(queued, plan)):
             cancel(content, queued, plan.why_cancelled, plan.ended_ms)
-        else:
+        elif is_its_merge:
             _end(content, queued._replace(phase=Phase.DONE, targets=plan.targets, ended_ms=plan.ended_ms))
 
 

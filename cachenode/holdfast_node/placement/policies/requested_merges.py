@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from holdfast_node.placement.cluster import PlannerRule
-from holdfast_node.placement.plan import BY_ADMIN, Plan
+from holdfast_node.placement.plan import Plan
 from holdfast_node.placement.policies.projection import Obstacle, ProjectedCluster, ProjectedShard
 from holdfast_node.placement.policies.split_and_merge import mover_and_stayer, size_limit
+from holdfast_node.placement.queued_merges import reason_for
 
 QUEUED_MS_MAX = 3_600_000
 """How long a merge may wait before it is cancelled, which frees its shards for the other policies."""
@@ -59,7 +60,7 @@ def _propose(
         return pair
     if obstacle := cluster.limit_obstacle():
         return obstacle
-    why = f"{BY_ADMIN} in plan {queued.id}"
+    why = reason_for(queued)
     if pair is None:
         return cluster.merge(_POLICY, left.stored.group, right.stored.group, why)
     mover, stayer = pair

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast.errors import Reason
 from holdfast_node.placement import commands as c
 from holdfast_node.placement.admin_merges import merge_command, split_warnings
@@ -137,6 +138,27 @@ def test_cancelling_a_queued_merge_cancels_the_plan_that_carries_it_out():
     world.state.apply(c.Advance(merging.id, Phase.CANCELLING, Phase.CANCELLED, world.now_ms))
 
     assert (world.state.plan(queued.id).why_cancelled, world.state.queued_merges) == ("no", {})
+
+
+@pytest.mark.parametrize("named", ["merge", "move"])
+def test_a_queued_merge_and_its_move_are_cancelled_together(named):
+    world = world_of()
+    plans = {"merge": queue(world), "move": start_next(world)}
+    world.state.apply(c.CancelPlan(plans[named].id, "no", world.now_ms))
+    world.state.apply(c.Advance(plans["move"].id, Phase.CANCELLING, Phase.CANCELLED, world.now_ms))
+
+    assert [world.state.plan(plan.id).why_cancelled for plan in plans.values()] == ["no", "no"]
+    assert (world.state.plans, world.state.queued_merges) == ({}, {})
+
+
+@pytest.mark.parametrize("named", ["merge", "move"])
+def test_a_queued_merge_and_the_move_of_another_are_cancelled_separately(named):
+    world = world_of(5)
+    plans = {"move": world.state.apply(move(world, 3, 3, 4, 5)).plan, "merge": queue(world)}
+    world.state.apply(c.CancelPlan(plans.pop(named).id, "no", world.now_ms))
+    world.state.apply(c.Advance(1, Phase.CANCELLING, Phase.CANCELLED, world.now_ms))
+
+    assert [world.state.plan(plan.id).phase for plan in plans.values()] == [Phase.PREPARE]
 
 
 def test_a_split_cancels_the_merge_of_its_shard():
