@@ -80,7 +80,7 @@ class BackupService:
         return shard
 
     async def _refuse_earlier_id(self, group: int, call: Call) -> None:
-        """Raises WRONG_SHARD with the successors of a shard that has ended, if the placement leader answers."""
+        """Raises WRONG_SHARD with the successors of an ended shard, if the placement leader answers."""
         if self._context.routing.group(group) is not None or self._context.routing.map.group(group):
             return
         request = GetSuccessorsRequest(group=group)

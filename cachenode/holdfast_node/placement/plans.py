@@ -374,7 +374,7 @@ def cancel(content: Content, c: CancelPlan) -> Result:
 
 
 def _cancel_queued(content: Content, queued: Plan, c: CancelPlan) -> Result:
-    """Cancels a queued merge and its move. If a plan is merging its shards, that plan decides how both end."""
+    """Cancels a queued merge and its move. If a plan is merging its shards, it decides how both end."""
     if running := content.merge_of(queued.source_groups):
         result = cancel(content, c._replace(plan=running.id))
         return result if isinstance(result, Refusal) else result._replace(plan=queued)

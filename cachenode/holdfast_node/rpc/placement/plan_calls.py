@@ -42,7 +42,7 @@ class PlanCalls:
         self._propose_if_it_fits = propose_if_it_fits
 
     async def reshape(self, leading: Leading, request: Request) -> Any:
-        """Serves a split, merge or move. A refusal also says what became of the earlier ids in the request."""
+        """Serves a split, merge or move. A refusal also says what became of any earlier ids."""
         try:
             return await self._reshape_until_current(leading, request)
         except HoldfastError as refused:
