@@ -42,7 +42,7 @@ class AdminPlanner:
             return Refusal(
                 Reason.INVALID,
                 f"shard {group} cannot be split at a key, because its namespace is hashed: use `--at-hash`,"
-                " `--middle` or `--by-load`",
+                " `--middle` or `--by-load` (in a request: `place`, `middle` or `by_load`)",
                 "key",
             )
         return self._split_at(group, key, "key")

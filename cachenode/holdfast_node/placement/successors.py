@@ -106,7 +106,9 @@ def _overlap(source: Source, target: Target) -> bool:
 def unknown_shard(content: Content, group: int, field: str) -> Refusal:
     """Builds the refusal for an id that is not in the map, and of which no plan is stored."""
     message = f"there is no shard {group}"
-    if 0 < group < content.next_group:
+    if not group:
+        message = f"`{field}` needs the id of a shard"
+    elif group < content.next_group:
         message += f", and none of the last {ENDED_MAX} plans has replaced it"
     return Refusal(Reason.INVALID, f"{message}: see `holdfast shard list`", field)
 

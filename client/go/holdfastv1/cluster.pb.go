@@ -196,7 +196,8 @@ type GetStatusRequest struct {
 	WithShards bool `protobuf:"varint,1,opt,name=with_shards,json=withShards,proto3" json:"with_shards,omitempty"`
 	// The `map_version` of an earlier response, if you have one. If the map has not changed since, `map` is omitted.
 	MapVersion string `protobuf:"bytes,2,opt,name=map_version,json=mapVersion,proto3" json:"map_version,omitempty"`
-	// If set, the response includes the `replicas` of this shard or of the placement group.
+	// If set, the response includes the `replicas` of this shard or of the placement group. An id that is no longer in the
+	// map has none: see Placement.GetSuccessors.
 	Group         uint64 `protobuf:"varint,3,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -34,7 +34,9 @@ class GetStatusRequest(_message.Message):
     map_version: _builtins.str
     """The `map_version` of an earlier response, if you have one. If the map has not changed since, `map` is omitted."""
     group: _builtins.int
-    """If set, the response includes the `replicas` of this shard or of the placement group."""
+    """If set, the response includes the `replicas` of this shard or of the placement group. An id that is no longer in the
+    map has none: see Placement.GetSuccessors.
+    """
     def __init__(
         self,
         *,

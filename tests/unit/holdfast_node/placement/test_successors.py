@@ -75,3 +75,9 @@ def test_only_the_ids_of_the_stored_plans_are_known():
     assert f"none of the last {ENDED_MAX} plans" in refusal(successors_of(world.state, 2)).message
     assert groups(world, 3) == [group]
     assert successors_of(world.state, 3).explanation().endswith(f"; and {ENDED_MAX - 3} more)")
+
+
+def test_a_request_without_an_id_is_told_which_field_needs_one():
+    world = on_hosts("abcd", (1, 2, 3))
+
+    assert refusal(current_id(world.state, 0, "other")).message.startswith("`other` needs the id of a shard")
