@@ -20,9 +20,12 @@ from holdfast_chaos.nemesis.registry import FILLS_HISTORY, fitting
 from holdfast_chaos.plan.workload_generators import GENERATORS
 from holdfast_chaos.runner import Outcome, RunOptions
 from holdfast_chaos.scenarios import DAMAGE, DISKS, NETWORK, PLACEMENT, POWER, PROCESSES
+from holdfast_chaos.verdict import Verdict
 
 RUN_S: Final = 240.0
 """The length of one run, not counting a minute or two for startup, healing and checking."""
+SIZES: Final = (3, 5)
+"""The numbers of nodes that a run can have."""
 FAULTS: Final = 5
 """The number of different kinds of faults in one run."""
 POOLS: Final = (
@@ -37,7 +40,7 @@ POOLS: Final = (
 def options_of(seed: int, base: RunOptions) -> RunOptions:
     """Derives the options of a run from its seed and from `base`, which all runs share."""
     rng = random.Random(seed)
-    nodes = rng.choice((3, 5))
+    nodes = rng.choice(SIZES)
     pool, side_by_side = rng.choice(POOLS)
     workload = rng.choice(sorted(GENERATORS))
     unfit = FILLS_HISTORY if workload == "watch" else ()
@@ -127,8 +130,8 @@ def summary(known: Iterable[Mapping[str, Any]]) -> str:
 
 def table(known: Iterable[Mapping[str, Any]]) -> str:
     """Formats the totals of each workload as a Markdown table."""
-    rows = ["| workload | runs (5 nodes) | valid | invalid | void | operations | faults | kinds of faults |"]
-    rows.append("| --- " * 8 + "|")
+    rows = [f"| workload | runs (5 nodes) | {' | '.join(Verdict)} | operations | faults | kinds of faults |"]
+    rows.append("| --- " * (5 + len(Verdict)) + "|")
     by_workload: dict[str, list[Mapping[str, Any]]] = {}
     for line in known:
         by_workload.setdefault(line["workload"], []).append(line)
@@ -137,7 +140,7 @@ def table(known: Iterable[Mapping[str, Any]]) -> str:
         faults = Counter(name for line in own for name, count in line["faults"].items() for _ in range(count))
         operations = f"{sum(line['operations'] for line in own):,}".replace(",", " ")
         runs = f"{len(own)} ({sum(line['nodes'] == 5 for line in own)})"
-        counts = (verdicts[name] for name in ("valid", "invalid", "void"))
+        counts = (verdicts[name] for name in Verdict)
         cells = (workload, runs, *counts, operations, faults.total(), len(faults))
         rows.append(f"| {' | '.join(map(str, cells))} |")
     return "\n".join(rows)

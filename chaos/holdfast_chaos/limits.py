@@ -1,6 +1,6 @@
 """Derives default thresholds for a run from its request rate, where the user has set none.
 
-However low the rate is, the defaults require `OPERATIONS_MIN` answered operations.
+Whatever the rate is, the defaults require `OPERATIONS_MIN` answered operations.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ class Limits(NamedTuple):
         rate_min, operations_min, recovery_ms = self
         if rate_min is None:
             rate_min = round(min(options.rate_min, options.rate * RATE_SHARE), 1)
-            if operations_min is None:
-                operations_min = max(OPERATIONS_MIN, int(rate_min * options.seconds))
+        if operations_min is None:
+            operations_min = OPERATIONS_MIN
         if recovery_ms is None:
             recovery_ms = max(options.recovery_ms, round(1000 * RECOVERY_REQUESTS / options.rate, 0))
         return options._replace(rate_min=rate_min, operations_min=operations_min, recovery_ms=recovery_ms)

@@ -42,7 +42,7 @@ from holdfast_chaos.nemesis.registry import (
 )
 from holdfast_chaos.plan import keyspace, schedule, workload_generators
 from holdfast_chaos.record_check import Budget, check_record
-from holdfast_chaos.verdict import CheckResult, Verdict, as_json, overall
+from holdfast_chaos.verdict import STUCK_S, CheckResult, Verdict, as_json, overall
 from holdfast_chaos.workloads import label_operator, unary_calls
 from holdfast_chaos.workloads.cache_users import CacheUsers
 from holdfast_chaos.workloads.client import TIMEOUT_S, Connect
@@ -85,8 +85,8 @@ class RunOptions(NamedTuple):
         seconds: The planned length of the load, including the fault-free start and end.
         rate: The requests per second of all clients together.
         hands: The number of operations that each client may have in flight (`--in-flight`).
-        rate_min: The minimum number of answered operations per second, during faults and overall. A run with
-            fewer is VOID.
+        rate_min: The minimum number of answered operations per second, during faults. A run with fewer is
+            SLOW.
         interval: The average number of seconds between the starts of two faults.
         side_by_side: The number of faults that may be active at once.
         rest: The minimum number of quiet seconds before a fault that overlaps no earlier one.
@@ -429,13 +429,22 @@ class Run:
 
     def _over_s(self) -> float:
         for_faults = sum(OVER_S if fault.name in MAINTENANCE else OVER_A_FAULT_S for fault in self._plan)
-        return max(OVER_S, self._options.seconds, for_faults)
+        return max(OVER_S, self._options.seconds, for_faults) + self._stuck_s()
+
+    def _stuck_s(self) -> float:
+        return max(STUCK_S, self._options.recovery_ms / 1000) + QUIET_S
 
     async def _faults(self) -> None:
         await self._fault_runner.run(self._plan)
         for error in self._fault_runner.errors:
             self._say(f"a fault failed: {error}")
-        await asyncio.sleep(max(QUIET_S, self._options.seconds - self._recorder.now_s))
+        healed_s = self._recorder.now_s
+        await asyncio.sleep(max(QUIET_S, self._options.seconds - healed_s))
+        # Only a load that goes on can tell a cluster that recovers late from one that never does.
+        while self._plan and self._recorder.written_s < healed_s:
+            if self._recorder.now_s > healed_s + self._stuck_s():
+                break
+            await asyncio.sleep(1.0)
         self._is_over = True
 
     async def _healed(self) -> None:

@@ -146,9 +146,10 @@ def _for_a_short_run(result: CheckResult, record: Record, options: runner.RunOpt
     """A long run is void unless every fault has an effect and calls are answered during the faults.
 
     Here one outage can fill that time, or leave another fault nothing to hit. So a run counts if any fault
-    has had an effect, and enough calls were answered in all. Violations are not affected.
+    has had an effect, and enough calls were answered in all. Violations and missed times are not affected.
     """
-    if result.checker != "availability" or result.verdict is not Verdict.VOID:
+    is_excused = all(each.verdict is Verdict.VOID or each.rule == "rate" for each in result.findings)
+    if result.checker != "availability" or not result.findings or not is_excused:
         return result
     has_hit = any(fault.proofs for fault in faults_of(notes(record.events), FOREVER))
     has_served = result.figures["answered"] >= options.rate_min * options.seconds

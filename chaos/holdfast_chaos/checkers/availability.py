@@ -1,15 +1,19 @@
 """Availability: the cluster recovers after each fault, and the run shows enough to count.
 
-Promises:
+A run is INVALID if it is *stuck*: for `STUCK_S` after a fault is healed, with no other fault, no write or no
+LINEARIZABLE read succeeds. It is UNKNOWN if none has succeeded when the record ends before that.
+
+A run is SLOW if it misses one of these:
 - *recovery*: after a fault is healed, a write and a LINEARIZABLE read succeed within the bound. This is not
   checked if the next fault begins earlier;
 - *minority*: during a fault that leaves a majority up, the longest time without a success stays within its
   bound, if one is set;
 - *latency*: during such a fault, if it is alone, the p99 of all operations stays within its bound outside of
-  elections (`latency.py`), if a bound is set and at least a hundred operations were sent.
+  elections (`latency.py`), if a bound is set and at least a hundred operations were sent;
+- *rate*: enough operations are answered per second during the faults.
 
-A run is VOID if it does not show enough: answered operations in total and per second during faults, a share
-of successes before, during and after the faults, and a proof that each fault had an effect. If two faults
+A run is VOID if it does not show enough: answered operations in total, a share of successes before, during
+and after the faults, and a proof that each fault had an effect. If two faults
 overlap, one may take away the node that the other needs. The second is then counted as `overtaken`, and it is
 enough if its nemesis had an effect at another time.
 
@@ -42,7 +46,7 @@ from holdfast_chaos.checkers.latency import (
 )
 from holdfast_chaos.history.operation import Operation
 from holdfast_chaos.history.record import Event, RecordError
-from holdfast_chaos.verdict import CheckResult, Finding, conclude
+from holdfast_chaos.verdict import STUCK_S, CheckResult, Finding, Verdict, conclude
 
 RECOVERY_MS_MAX: Final = 2000.0
 """The default limit on the time from healing a fault to the first successful operation."""
@@ -140,17 +144,27 @@ def check(
         {**_stats(fault, i, faults, writes, end_ns), **latencies[i]._asdict()}
         for i, fault in enumerate(faults)
     ]
-    violations = [
+    delays = [
         finding
         for i, fault in enumerate(faults)
         for kind, times in (("write", writes), ("linearizable read", reads))
         if times
-        for finding in _slow(fault, kind, times, _until(faults, i, end_ns), wanted)
+        for finding in _delays(fault, kind, times, _until(faults, i, end_ns), wanted)
     ]
+    late = [finding for finding in delays if finding.verdict is Verdict.SLOW]
     for i, fault in enumerate(faults):
-        violations += _late(fault, latencies[i], wanted) if _is_alone(faults, i) else ()
-    missing = [*_insufficient_load(every, faults, rate, wanted), *_unproved(faults, wanted)]
-    return conclude("availability", violations=violations, missing=missing, stats=stats)
+        late += _late(fault, latencies[i], wanted) if _is_alone(faults, i) else ()
+    if rate.answered_per_s < wanted.rate_min:
+        answered = f"{rate.answered_per_s} were answered per second, but --rate-min is {wanted.rate_min:g}"
+        late.append(Finding("rate", f"{answered}; outages took {rate.outage_s} s"))
+    return conclude(
+        "availability",
+        violations=[finding for finding in delays if finding.verdict is Verdict.INVALID],
+        undecided=[finding for finding in delays if finding.verdict is Verdict.UNKNOWN],
+        missing=[*_insufficient_load(every, faults, rate, wanted), *_unproved(faults, wanted)],
+        late=late,
+        stats=stats,
+    )
 
 
 class Rate(NamedTuple):
@@ -239,18 +253,24 @@ def _stats(
     }
 
 
-def _slow(fault: Fault, kind: str, times: Sequence[int], until_ns: int, wanted: Demands) -> Iterator[Finding]:
+def _delays(
+    fault: Fault, kind: str, times: Sequence[int], until_ns: int, wanted: Demands
+) -> Iterator[Finding]:
+    """Yields what is wrong with the successes of one kind during and after a fault, each with its verdict."""
     recovered = recovery_ns(times, fault.healed_ns)
-    bound_ns = int(wanted.recovery_ms * 1e6)
-    # The bound applies only if the quiet period after the fault is longer than the bound.
-    if until_ns - fault.healed_ns > bound_ns and (recovered is None or recovered > bound_ns):
-        took = (
-            "none succeeded" if recovered is None else f"the first succeeded after {recovered / 1e6:.0f} ms"
-        )
-        when = f"{fault.name}, healed at {fault.healed_ns / 1e6:.0f} ms"
-        yield Finding(
-            "recovery", f"{when}: a {kind} must succeed within {wanted.recovery_ms:g} ms, but {took}"
-        )
+    quiet_ns = until_ns - fault.healed_ns
+    waited_ms = (quiet_ns if recovered is None else min(recovered, quiet_ns)) / 1e6
+    when = f"{fault.name}, healed at {fault.healed_ns / 1e6:.0f} ms"
+    if waited_ms > max(wanted.recovery_ms, 1000 * STUCK_S):
+        yield Finding("stuck", f"{when}: no {kind} succeeded in {waited_ms / 1000:.0f} s without a fault")
+    elif waited_ms > wanted.recovery_ms:
+        demand = f"{when}: a {kind} must succeed within {wanted.recovery_ms:g} ms"
+        if recovered is None:
+            message = f"{demand}, but none succeeded before the record ended"
+            yield Finding("recovery", message, verdict=Verdict.UNKNOWN)
+        else:
+            message = f"{demand}, but the first succeeded after {recovered / 1e6:.0f} ms"
+            yield Finding("recovery", message, verdict=Verdict.SLOW)
     if fault.is_minority and wanted.minority_gap_ms is not None:
         longest_ms = gap_ns(times, fault.begin_ns, fault.healed_ns) / 1e6
         if longest_ms > wanted.minority_gap_ms:
@@ -258,7 +278,7 @@ def _slow(fault: Fault, kind: str, times: Sequence[int], until_ns: int, wanted: 
                 f"{fault.name}, at {fault.begin_ns / 1e6:.0f} ms: no {kind} for {longest_ms:.0f} ms,"
                 f" allowed are {wanted.minority_gap_ms:g} ms"
             )
-            yield Finding("minority", message)
+            yield Finding("minority", message, verdict=Verdict.SLOW)
 
 
 def _late(fault: Fault, latency: Latency, wanted: Demands) -> Iterator[Finding]:
@@ -279,9 +299,6 @@ def _insufficient_load(
     if rate.answered < wanted.operations_min:
         needed = f"at least {wanted.operations_min} are needed (--operations-min)"
         yield Finding("operations", f"{rate.answered} were answered, but {needed}")
-    if rate.answered_per_s < wanted.rate_min:
-        answered = f"{rate.answered_per_s} were answered per second, but --rate-min is {wanted.rate_min:g}"
-        yield Finding("operations", f"{answered}; outages took {rate.outage_s} s")
     if not faults:
         return
     first, last = faults[0].begin_ns, max(fault.healed_ns for fault in faults)

@@ -8,11 +8,14 @@ Promises:
 - *served damage*: a node whose disk was damaged refuses to start or repairs it; it does not serve damaged
   data.
 
+A nemesis that has waited in vain (*timeout*) makes the run SLOW if the run ends with a healthy cluster, and
+counts as *stuck* otherwise.
+
 The run is VOID if a nemesis itself failed (*nemesis*) or if the run ended before its final reads (*cut off*).
 
-In the record: notes `fault` of phase `error`, `{"kind": "stuck" | "served" | "lost" | "nemesis", "text":
-text}`; `unwell` and `broken-off`, `{"text": text}`; and `end` after the final reads, if the header's settings
-have `has_end`.
+In the record: notes `fault` of phase `error`, `{"kind": "stuck" | "timeout" | "served" | "lost" | "nemesis",
+"text": text}`; `unwell` and `broken-off`, `{"text": text}`; and `end` after the final reads, if the header's
+settings have `has_end`.
 """
 
 from __future__ import annotations
@@ -35,6 +38,7 @@ def check(notes: Iterable[Event], *, has_end: bool) -> CheckResult:
     ended = not has_end
     faults = 0
     unwell: list[Finding] = []
+    timeouts: list[str] = []
     for note in notes:
         ended = ended or note.f == "end"
         if note.f == "unwell":
@@ -48,10 +52,17 @@ def check(notes: Iterable[Event], *, has_end: bool) -> CheckResult:
             kind, text = note.value.get("kind"), f"{note.value['name']}: {note.value['text']}"
             if kind in _BROKEN:
                 violations.append(Finding(_BROKEN[kind], text))
+            elif kind == "timeout":
+                timeouts.append(text)
             else:
                 missing.append(Finding("nemesis", text))
+    late: list[Finding] = []
+    if ended and not unwell:
+        late += [Finding("timeout", text) for text in timeouts]
+    else:
+        violations += [Finding("stuck", text) for text in timeouts]
     # After a nemesis failed, an unhealthy cluster may be the nemesis' fault.
     (missing or violations).extend(unwell)
     if not ended:
         missing.append(Finding("cut off", "the run ended before its final reads"))
-    return conclude("completion", violations=violations, missing=missing, stats={"faults": faults})
+    return conclude("completion", violations=violations, missing=missing, late=late, stats={"faults": faults})

@@ -1,6 +1,6 @@
 """The command line, `python -m holdfast_chaos`: runs, checks and reports.
 
-Exit status: 0 valid · 1 invalid · 2 wrong usage, or a file that is no record · 3 unknown or void.
+Exit status: 0 valid · 1 invalid · 2 wrong usage, or a file that is no record · 3 unknown or void · 4 slow.
 """
 
 from __future__ import annotations
@@ -35,7 +35,8 @@ def root() -> None:
     \b
     A run ends with a verdict and its exit status:
       valid    0  no rule was broken
-      invalid  1  a rule was broken
+      invalid  1  a promise was broken
       unknown  3  a checker could not finish
       void     3  too little happened to prove anything
+      slow     4  every promise was kept, but a time or a rate was missed
     """  # noqa: D301 - \b is click's, not Python's

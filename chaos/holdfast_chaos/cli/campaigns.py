@@ -20,6 +20,7 @@ import uvloop
 from holdfast_cli.tools.dev import mosquitto
 
 from holdfast_chaos.campaign import lines
+from holdfast_chaos.cli.ports import PORTS_OPTION, listening_within
 from holdfast_chaos.cli.results import (
     EXIT,
     NoRunError,
@@ -33,17 +34,21 @@ from holdfast_chaos.cluster.node_process import NodeEndedError
 from holdfast_chaos.fleets import mqtt_judge, mqtt_run, rollout_judge, rollout_run, zoo_judge, zoo_run
 from holdfast_chaos.fleets.stage import Programs
 from holdfast_chaos.recovery import judge
-from holdfast_chaos.recovery.run import run_seed
+from holdfast_chaos.recovery.run import choices_of, run_seed
 from holdfast_chaos.regions import judge as regions_judge
 from holdfast_chaos.regions import run as regions_run
+from holdfast_chaos.reporting.wording import MEANINGS
 from holdfast_chaos.verdict import CheckResult, Verdict, as_json, label_of
 
 _LIMITS: Final = regions_judge.Limits()
+NODES: Final = 3
+"""The number of nodes in a run with workers."""
 
 
 def _job_options(function: Callable[..., None]) -> Callable[..., None]:
-    """Adds --seed, --program, --worker-program and --out to a command."""
+    """Adds --seed, --program, --worker-program, --out and --ports to a command."""
     for option in (
+        PORTS_OPTION,
         click.option(
             "--out",
             type=click.Path(path_type=Path),
@@ -92,7 +97,8 @@ def _job_options(function: Callable[..., None]) -> Callable[..., None]:
     default="holdfast_node",
     help="The program that runs a node, as the arguments after `python -m`.",
 )
-def recover_command(seeds: int, first_seed: int, out: Path, program: str) -> None:
+@PORTS_OPTION
+def recover_command(seeds: int, first_seed: int, out: Path, program: str, ports: range | None) -> None:
     """Destroys a majority under load, recovers the cluster, and checks what its clients observed.
 
     \b
@@ -103,13 +109,14 @@ def recover_command(seeds: int, first_seed: int, out: Path, program: str) -> Non
       python -m holdfast_chaos recover --first-seed 7 --seeds 1 --out chaos-runs/again
     """  # noqa: D301 - \b is click's, not Python's
     results, commit = out / "results.jsonl", current_commit()
-    for seed in sorted(
-        set(range(first_seed, first_seed + seeds)) - {line["seed"] for line in lines(results)}
-    ):
+    left = set(range(first_seed, first_seed + seeds)) - {line["seed"] for line in lines(results)}
+    nodes = max((choices_of(seed).nodes for seed in left), default=0)
+    for seed in sorted(left):
         folder = out.resolve() / f"seed-{seed}"
         shutil.rmtree(folder, ignore_errors=True)  # left over from an interrupted run
         try:
-            line = uvloop.run(run_seed(seed, folder, ("-m", *program.split()))) | {"commit": commit}
+            with listening_within(ports, nodes=nodes):
+                line = uvloop.run(run_seed(seed, folder, ("-m", *program.split()))) | {"commit": commit}
         except NodeEndedError as error:
             raise NoRunError(str(error)) from error
         with results.open("a", encoding="utf-8") as file:
@@ -129,7 +136,13 @@ def recover_command(seeds: int, first_seed: int, out: Path, program: str) -> Non
 @click.option("--rate", type=click.FloatRange(1), default=600.0, show_default=True, help="Writes per second.")
 @_job_options
 def write_behind_command(
-    faults: int, rate: float, seed: int, program: str, worker_program: str, out: Path | None
+    faults: int,
+    rate: float,
+    seed: int,
+    program: str,
+    worker_program: str,
+    out: Path | None,
+    ports: range | None,
 ) -> None:
     """Kills and pauses workers, nodes and PostgreSQL under a write-behind job, and checks the table.
 
@@ -147,7 +160,8 @@ def write_behind_command(
     options = run.Options(seed, faults, rate, ("-m", *program.split()), ("-m", *worker_program.split()))
     click.echo(f"seed {seed}; the logs are in {folder}", err=True)
     try:
-        seen = uvloop.run(run.run(options, folder.resolve(), lambda line: click.echo(line, err=True)))
+        with listening_within(ports, nodes=NODES, others=run.WORKERS):
+            seen = uvloop.run(run.run(options, folder.resolve(), lambda line: click.echo(line, err=True)))
     except NodeEndedError as error:
         raise NoRunError(str(error)) from error
     observed = {name: getattr(seen, name) for name in ("writes", "waits", "reads", "commits")}
@@ -182,7 +196,8 @@ def write_behind_command(
 @click.option(
     "--out", type=click.Path(path_type=Path), help="A new folder for the results. [default: chaos-runs/TIME]"
 )
-def regions_command(out: Path | None, patient: bool, **facts: Any) -> None:
+@PORTS_OPTION
+def regions_command(out: Path | None, patient: bool, ports: range | None, **facts: Any) -> None:
     """Mirrors one region to another, takes the first down, and follows the failover runbook. Needs root.
 
     \b
@@ -196,7 +211,8 @@ def regions_command(out: Path | None, patient: bool, **facts: Any) -> None:
     if obstacle := host_network.obstacle(with_tunnels=True):
         raise click.UsageError(f"each region is a host, a network namespace; {obstacle}")
     host_network.isolate()
-    seen = uvloop.run(regions_run.run(options, folder.resolve(), click.echo))
+    with listening_within(ports, nodes=0, others=2):  # the nodes have hosts of their own
+        seen = uvloop.run(regions_run.run(options, folder.resolve(), click.echo))
     limits = (
         regions_judge.Limits(0, math.inf, math.inf, math.inf)
         if patient
@@ -228,7 +244,9 @@ def regions_command(out: Path | None, patient: bool, **facts: Any) -> None:
     help="Number of processes to kill during the good rollout.",
 )
 @_job_options
-def rollout_command(out: Path | None, program: str, worker_program: str, **facts: Any) -> None:
+def rollout_command(
+    out: Path | None, ports: range | None, program: str, worker_program: str, **facts: Any
+) -> None:
     """Checks that a bad rollout stops and is undone, and that a good one reaches each device once.
 
     \b
@@ -239,7 +257,7 @@ def rollout_command(out: Path | None, program: str, worker_program: str, **facts
       python -m holdfast_chaos rollout --good 1000 --worker-program "tests.planted NAME holdfast_cli"
     """  # noqa: D301 - \b is click's, not Python's
     folder = new_folder(out)
-    seen = _run_fleet(rollout_run.run, rollout_run.Options(**facts), folder, program, worker_program)
+    seen = _run_fleet(rollout_run.run, rollout_run.Options(**facts), folder, ports, program, worker_program)
     _end_with(rollout_judge.judge(seen), folder)
 
 
@@ -258,7 +276,9 @@ def rollout_command(out: Path | None, program: str, worker_program: str, **facts
     help="Begin with `latest` or a later commit, then upgrade the nodes, but not the bridge, and finalize.",
 )
 @_job_options
-def mqtt_command(out: Path | None, program: str, worker_program: str, patient: bool, **facts: Any) -> None:
+def mqtt_command(
+    out: Path | None, ports: range | None, program: str, worker_program: str, patient: bool, **facts: Any
+) -> None:
     """Measures how fast deltas reach MQTT devices, and checks that restarts lose no change.
 
     It restarts the broker, the bridge and the nodes.
@@ -275,7 +295,7 @@ def mqtt_command(out: Path | None, program: str, worker_program: str, patient: b
     if facts["release"] and (obstacle := releases.obstacle(facts["release"])):
         raise click.UsageError(obstacle)
     folder = new_folder(out)
-    seen = _run_fleet(mqtt_run.run, mqtt_run.Options(**facts), folder, program, worker_program)
+    seen = _run_fleet(mqtt_run.run, mqtt_run.Options(**facts), folder, ports, program, worker_program)
     _end_with(mqtt_judge.judge(seen, math.inf if patient else mqtt_judge.P99_MS), folder)
 
 
@@ -300,6 +320,7 @@ def _wave_options(name: str, seeds: int) -> Callable[[Callable[..., None]], Call
             "--worker-program", default="holdfast_cli",
             help="The program that runs a worker, as the arguments after `python -m`.",
         ),
+        PORTS_OPTION,
     )  # fmt: skip
     return lambda function: reduce(lambda inner, option: option(inner), reversed(options), function)
 
@@ -312,7 +333,13 @@ def _wave_options(name: str, seeds: int) -> Callable[[Callable[..., None]], Call
 )
 @_wave_options("zoo", 300)
 def zoo_command(
-    seeds: int, first_seed: int, log: str | None, out: Path, program: str, worker_program: str
+    seeds: int,
+    first_seed: int,
+    log: str | None,
+    out: Path,
+    program: str,
+    worker_program: str,
+    ports: range | None,
 ) -> None:
     """Checks rollouts and `--differs` against the settings that many kinds of firmware really run.
 
@@ -333,7 +360,7 @@ def zoo_command(
         )
 
     chosen = range(first_seed, first_seed + seeds)
-    known = _run_waves(zoo_run, options_of, chosen, out, program, worker_program)
+    known = _run_waves(zoo_run, options_of, chosen, out, ports, program, worker_program)
     click.echo(zoo_judge.summary([line["figures"] for line in known]))
     _end_waves(known)
 
@@ -345,7 +372,13 @@ def zoo_command(
     help="The database of the tables. A file of SQLite is restored instead of killed.",
 )  # fmt: skip
 def follow_command(
-    seeds: int, first_seed: int, out: Path, program: str, worker_program: str, database: str
+    seeds: int,
+    first_seed: int,
+    out: Path,
+    program: str,
+    worker_program: str,
+    database: str,
+    ports: range | None,
 ) -> None:
     """Changes three joined tables with plain SQL while workers, nodes and the database are killed and frozen.
 
@@ -363,7 +396,7 @@ def follow_command(
         return run.Options(members, database, lambda seen: _record(out, seen.seed, judge.judge(seen)))
 
     chosen = range(first_seed, first_seed + seeds)
-    _end_waves(_run_waves(run, options_of, chosen, out, program, worker_program))
+    _end_waves(_run_waves(run, options_of, chosen, out, ports, program, worker_program))
 
 
 def _prepare_for_postgresql() -> None:
@@ -390,7 +423,12 @@ def _record(out: Path, seed: int, result: CheckResult) -> None:
 
 
 def _run_waves(
-    module: ModuleType, options_of: Callable[[list[int], int], Any], seeds: range, out: Path, *programs: str
+    module: ModuleType,
+    options_of: Callable[[list[int], int], Any],
+    seeds: range,
+    out: Path,
+    ports: range | None,
+    *programs: str,
 ) -> list[dict[str, Any]]:
     """Runs the seeds that have no result yet with the module's `run`, and returns all results."""
     results = out / "results.jsonl"
@@ -399,7 +437,7 @@ def _run_waves(
         options = options_of(list(members), wave)
         folder = out / f"from-seed-{options.seed}"
         shutil.rmtree(folder, ignore_errors=True)  # left over from an interrupted run
-        _run_fleet(module.run, options, folder, *programs)
+        _run_fleet(module.run, options, folder, ports, *programs)
         for data in list(folder.glob("node-*/data")):
             shutil.rmtree(data)
     return lines(results)
@@ -408,13 +446,18 @@ def _run_waves(
 def _end_waves(known: list[dict[str, Any]]) -> NoReturn:
     """Prints how many seeds have broken each rule, and exits with the worst status."""
     broken = Counter(rule for line in known for rule in {each["rule"] for each in line["findings"]})
+    slow = sum(line["verdict"] == Verdict.SLOW for line in known)
     click.echo(f"{sum(line['verdict'] == Verdict.VALID for line in known)} of {len(known)} seeds are valid")
+    if slow:
+        click.echo(f"{slow} more kept every promise, but were slow")
     for rule, count in broken.most_common():
         click.echo(f"  {rule:<12} is broken in {count}")
     raise SystemExit(worst_status(known))
 
 
-def _run_fleet(perform: Callable[..., Any], options: Any, folder: Path, *programs: str) -> Any:
+def _run_fleet(
+    perform: Callable[..., Any], options: Any, folder: Path, ports: range | None, *programs: str
+) -> Any:
     began, started = time.monotonic(), Programs(*(("-m", *each.split()) for each in programs))
 
     def say(line: str) -> None:
@@ -422,7 +465,8 @@ def _run_fleet(perform: Callable[..., Any], options: Any, folder: Path, *program
 
     say(f"seed {options.seed}; the logs are in {folder}")
     try:
-        return uvloop.run(perform(options, started, folder.resolve(), say))
+        with listening_within(ports, nodes=NODES, others=2):  # two workers, or a worker and a broker
+            return uvloop.run(perform(options, started, folder.resolve(), say))
     except NodeEndedError as error:
         raise NoRunError(str(error)) from error
 
@@ -439,5 +483,6 @@ def _end_with(result: CheckResult, folder: Path) -> NoReturn:
     if result.verdict is Verdict.VALID:
         for data in list(folder.rglob("node-*/data")):
             shutil.rmtree(data)
+    click.echo(MEANINGS[result.verdict])
     click.echo(f"{result.verdict.upper()}; the logs are in {folder}")
     raise SystemExit(EXIT[result.verdict])

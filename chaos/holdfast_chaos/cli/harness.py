@@ -14,7 +14,8 @@ from typing import Any, Final
 import click
 import uvloop
 
-from holdfast_chaos.campaign import line_of, lines, next_seed, options_of, summary, table
+from holdfast_chaos.campaign import SIZES, line_of, lines, next_seed, options_of, summary, table
+from holdfast_chaos.cli.ports import PORTS_OPTION, listening_within
 from holdfast_chaos.cli.results import (
     EXIT,
     SEVERITY,
@@ -68,24 +69,25 @@ def _limit_options(function: Callable[..., None]) -> Callable[..., None]:
             type=float,
             default=500.0,
             show_default=True,
-            help="Limit for the 99th percentile of latency during faults that leave a quorum up.",
+            help="The 99th percentile of latency during faults that leave a quorum up must be within this"
+            " time, or the run is slow.",
         ),
         click.option(
             "--recovery-ms",
             type=float,
-            help="Writes must succeed within this time after a fault is healed."
+            help="Writes must succeed within this time after a fault is healed, or the run is slow."
             f" [default: 2000, or the time for {RECOVERY_REQUESTS} requests if that is longer]",
         ),
         click.option(
             "--operations-min",
             type=click.IntRange(1),
-            help="Total number of operations that must be answered, or the run is void. [default: --rate-min"
-            f" times --time; without --rate-min, at least {OPERATIONS_MIN}]",
+            help="Total number of operations that must be answered, or the run is void."
+            f" [default: {OPERATIONS_MIN}]",
         ),
         click.option(
             "--rate-min",
             type=float,
-            help="Operations per second that must be answered, or the run is void. [default: a sixth of the"
+            help="Operations per second that must be answered, or the run is slow. [default: a sixth of the"
             f" rate, at most 100 ({MIXED_RATE_MIN:g} in scenarios and campaigns)]",
         ),
     ):
@@ -169,7 +171,9 @@ def _limit_options(function: Callable[..., None]) -> Callable[..., None]:
     show_default=True,
     help="Deadline for each call, in seconds.",
 )
-@click.option("--no-errors", is_flag=True, help="Make the run invalid if any call fails.")
+@click.option(
+    "--no-errors", is_flag=True, help="Make the run invalid if a call fails, and slow if one times out."
+)
 @click.option(
     "--unary", is_flag=True, help="Clients use generated stubs instead of the SDK. Ignores --p99-ms."
 )
@@ -203,8 +207,10 @@ def _limit_options(function: Callable[..., None]) -> Callable[..., None]:
 @click.option(
     "--out", type=click.Path(path_type=Path), help="A new folder for the results. [default: chaos-runs/TIME]"
 )
+@PORTS_OPTION
 def run_command(
     out: Path | None,
+    ports: range | None,
     nemesis: str,
     program: str,
     seed: int | None,
@@ -240,7 +246,12 @@ def run_command(
     if len(parts) > 1:
         load_s = sum(expected_load_s(options) for _, options in parts)
         click.echo(f"{len(parts)} runs, each on a new cluster, with {load_s:.0f} s of load or more", err=True)
-    raise SystemExit(max([_one_run(options, folder / name) for name, options in parts], key=SEVERITY.index))
+    nodes = max(options.nodes for _, options in parts)
+    statuses = []
+    for name, options in parts:
+        with listening_within(ports, nodes=nodes):
+            statuses.append(EXIT[_run_and_report(options, folder / name, ports).verdict])
+    raise SystemExit(max(statuses, key=SEVERITY.index))
 
 
 def _with_limits(options: RunOptions, limits: Limits) -> RunOptions:
@@ -253,7 +264,9 @@ def _with_limits(options: RunOptions, limits: Limits) -> RunOptions:
             " raise --rate or --time"
         )
     if options.rate < options.rate_min:
-        click.echo(f"warning: {load}, below --rate-min {options.rate_min:g}: expect a void run", err=True)
+        click.echo(
+            f"warning: {load}, below --rate-min {options.rate_min:g}: expect the verdict slow", err=True
+        )
     return options
 
 
@@ -273,13 +286,10 @@ def _check_needs(options: RunOptions) -> None:
         raise click.UsageError(obstacle)
 
 
-def _one_run(options: RunOptions, folder: Path) -> int:
-    """Performs and checks one run, writes its report, and returns the exit status."""
-    return EXIT[_run_and_report(options, folder).verdict]
-
-
-def _run_and_report(options: RunOptions, folder: Path) -> Outcome:
-    options = options._replace(command=command_of(options))
+def _run_and_report(options: RunOptions, folder: Path, ports: range | None) -> Outcome:
+    """Performs and checks one run, and writes its report."""
+    within = f" --ports {ports[0]}-{ports[-1]}" if ports else ""
+    options = options._replace(command=command_of(options) + within)
     _announce(options)
     began = time.monotonic()
     try:
@@ -356,6 +366,7 @@ def _wrapped(text: str, indent: int = 0) -> str:
 @click.option(
     "--keep", type=click.Path(path_type=Path), help="Folder in which to keep the runs that are not valid."
 )
+@PORTS_OPTION
 def campaign_command(
     results: Path, minutes: float, first_seed: int, commit: str, keep: Path | None, **facts: Any
 ) -> None:
@@ -367,13 +378,14 @@ def campaign_command(
       python -m holdfast_chaos campaign --results campaign.jsonl --minutes 60
     """  # noqa: D301 - \b is click's, not Python's
     end = time.monotonic() + 60 * minutes
-    commit = commit or current_commit()
+    commit, ports = commit or current_commit(), facts.pop("ports")
     limits = Limits(*(facts.pop(name) for name in Limits._fields))
     base = RunOptions(rate_min=MIXED_RATE_MIN, **facts)
     while time.monotonic() < end:
         seed = next_seed(lines(results), first_seed)
-        folder = Path(tempfile.mkdtemp(prefix="holdfast-campaign-")) / str(seed)
-        outcome = _run_and_report(_with_limits(options_of(seed, base), limits), folder)
+        with listening_within(ports, nodes=max(SIZES)):
+            folder = Path(tempfile.mkdtemp(prefix="holdfast-campaign-")) / str(seed)
+            outcome = _run_and_report(_with_limits(options_of(seed, base), limits), folder, ports)
         with results.open("a", encoding="utf-8") as file:
             file.write(json.dumps(line_of(outcome, commit)) + "\n")
         if keep is not None and outcome.verdict is not Verdict.VALID:

@@ -12,8 +12,8 @@ import click
 
 from holdfast_chaos.verdict import CheckResult, Verdict
 
-EXIT: Final = {Verdict.VALID: 0, Verdict.INVALID: 1, Verdict.UNKNOWN: 3, Verdict.VOID: 3}
-SEVERITY: Final = (0, 3, 1)
+EXIT: Final = {Verdict.VALID: 0, Verdict.INVALID: 1, Verdict.UNKNOWN: 3, Verdict.VOID: 3, Verdict.SLOW: 4}
+SEVERITY: Final = (0, 4, 3, 1)
 """The exit statuses from best to worst. A series of runs exits with its worst status."""
 
 
@@ -42,7 +42,7 @@ def current_commit() -> str:
 def print_findings(result: CheckResult) -> None:
     for finding in result.findings:
         where = f"{finding.key}: " if finding.key else ""
-        click.echo(f"    {finding.rule}: {where}{finding.message}")
+        click.echo(f"    [{finding.verdict}] {finding.rule}: {where}{finding.message}")
         for line in finding.story:
             click.echo(f"      {line}")
     if result.found > len(result.findings):

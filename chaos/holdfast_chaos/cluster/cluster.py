@@ -70,8 +70,10 @@ class Cluster:
             spec.config.write_text(layout.initial_config(spec, self.specs, splits, settings))
             self.nodes[spec.number] = NodeProcess(spec, program, environment or {})
             self.nodes[spec.number].release = self.release
-            behind = ("127.0.0.1", spec.port)
-            self.proxies[spec.number] = Proxy(spec.number, spec.proxy, behind, self.links, self._who, rng)
+            behind = (spec.host, spec.port)
+            self.proxies[spec.number] = Proxy(
+                spec.number, spec.proxy, behind, self.links, self._who, rng, peers_above=spec.peers_above
+            )
         self.admin = Admin(self._addresses)
 
     def _node_specs(self, count: int) -> tuple[layout.NodeSpec, ...]:

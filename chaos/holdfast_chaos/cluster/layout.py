@@ -2,6 +2,10 @@
 
 Each node has three ports: one of its proxy, which everyone else uses, one for gRPC, and one for HTTP. Peers
 connect `PEERS_ABOVE` the gRPC port, so that port is also reserved, for the node and for its proxy.
+
+Within a range that the user has chosen (`ports_within`), the peer port is named instead. A node that joins
+can advertise no other peer port than the one that it listens on. So there, a node and its proxy have the same
+ports, and the node listens on `BEHIND_HOST`.
 """
 
 from __future__ import annotations
@@ -10,7 +14,8 @@ import itertools
 import os
 import socket
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -35,15 +40,23 @@ RESERVATIONS_MAX: Final = 100
 Older ones are released, so that a long run does not use up all ports.
 """
 
+BEHIND_HOST: Final = "127.0.0.2"
+PORTS_OF_A_NODE: Final = 3
+
 assert PORTS <= PEERS_ABOVE, "peer ports never collide with the others"
 assert FIRST_PORT + PORTS + PEERS_ABOVE <= 32_768
+
+
+class PortsError(Exception):
+    """A range has too few free ports."""
 
 
 class NodeSpec(NamedTuple):
     """The addresses and directories of one node.
 
     The harness identifies the node by `number`, because its id changes when its disk is wiped. The harness
-    connects to `host`, while nodes and clients connect to `public_host`.
+    connects to `host`, while nodes and clients connect to `public_host`. `peer` is the peer port of both the
+    node and its proxy, or 0 if each has the default.
     """
 
     number: int
@@ -54,6 +67,12 @@ class NodeSpec(NamedTuple):
     host: str = "127.0.0.1"
     public_host: str = "127.0.0.1"
     listen_host: str = "127.0.0.1"
+    peer: int = 0
+
+    @property
+    def peers_above(self) -> int:
+        """The offset from the gRPC port to the peer port."""
+        return self.peer - self.port if self.peer else PEERS_ABOVE
 
     @property
     def public_address(self) -> str:
@@ -63,7 +82,7 @@ class NodeSpec(NamedTuple):
     @property
     def public_http_address(self) -> str:
         """The node's HTTP address as it appears in the cluster's configuration."""
-        return _joined(self.public_host, self.http)
+        return self.http_address if self.host == BEHIND_HOST else _joined(self.public_host, self.http)
 
     @property
     def address(self) -> str:
@@ -107,6 +126,8 @@ class NodeSpec(NamedTuple):
 # Processes that run at the same time start at different ports.
 _candidates = itertools.count(os.getpid() * 40)
 _reservations: deque[int] = deque()
+_chosen: list[int] | None = None
+"""The unused ports of the range that is in force, or None if there is no such range."""
 
 
 def reserve(port: int) -> bool:
@@ -117,7 +138,7 @@ def reserve(port: int) -> bool:
     """
     with socket.socket(socket.AF_UNIX) as reservation:
         try:
-            reservation.bind(f"\0holdfast-port-{port}")
+            reservation.bind(_reservation_name(port))
             for above in (PEERS_ABOVE, 0):
                 with socket.socket() as probe:
                     probe.bind(("127.0.0.1", port + above))
@@ -127,6 +148,49 @@ def reserve(port: int) -> bool:
     if len(_reservations) > RESERVATIONS_MAX:
         os.close(_reservations.popleft())
     return True
+
+
+def _reservation_name(port: int) -> str:
+    return f"\0holdfast-port-{port}"
+
+
+@contextmanager
+def ports_within(ports: range, count: int) -> Iterator[None]:
+    """Reserves `count` ports of a range, from which `free_ports` takes until the block ends.
+
+    Raises PortsError if the range is too small, or if too many of its ports are taken.
+    """
+    global _chosen  # noqa: PLW0603 - the range holds for everything that the process starts
+    shown = f"{ports[0]}-{ports[-1]}"
+    if len(ports) < count:
+        raise PortsError(f"{shown} has {len(ports)} of the {count} ports that the run needs: widen the range")
+    with ExitStack() as reservations:
+        reserved = (port for port in ports if _reserve_single(port, reservations))
+        free = list(itertools.islice(reserved, count))
+        if len(free) < count:
+            taken = next(port for port in ports if port not in free)
+            raise PortsError(
+                f"the run needs {count} ports, but only {len(free)} of {shown} are free ({taken} is taken,"
+                " for example): widen the range, or choose another"
+            )
+        _chosen = free
+        try:
+            yield
+        finally:
+            _chosen = None
+
+
+def _reserve_single(port: int, reservations: ExitStack) -> bool:
+    with suppress(OSError), ExitStack() as attempt:
+        attempt.enter_context(socket.socket(socket.AF_UNIX)).bind(_reservation_name(port))
+        for host in ("127.0.0.1", BEHIND_HOST):
+            with socket.socket() as probe:
+                # As for a server, the closed connections of an earlier run are no obstacle.
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                probe.bind((host, port))
+        reservations.push(attempt.pop_all())
+        return True
+    return False
 
 
 def free_base_port(offsets: Iterable[int]) -> int:
@@ -141,33 +205,44 @@ def free_base_port(offsets: Iterable[int]) -> int:
 
 def free_ports(count: int) -> list[int]:
     """Reserves `count` free ports. Each call returns different ones."""
-    return [free_base_port([0]) for _ in range(count)]
+    if _chosen is None:
+        return [free_base_port([0]) for _ in range(count)]
+    assert count <= len(_chosen), "the run has reserved too few ports"
+    return [_chosen.pop(0) for _ in range(count)]
 
 
 def node_specs(home: Path, count: int) -> tuple[NodeSpec, ...]:
     """Allocates ports, and folders under `home`, for `count` nodes."""
-    ports = iter(free_ports(3 * count))
-    return tuple(
-        NodeSpec(n, home / f"node-{n}", next(ports), next(ports), next(ports)) for n in range(1, count + 1)
-    )
+    return tuple(_node_spec(number, home / f"node-{number}") for number in range(1, count + 1))
+
+
+def _node_spec(number: int, folder: Path) -> NodeSpec:
+    if _chosen is None:
+        proxy, port, http = free_ports(PORTS_OF_A_NODE)
+        return NodeSpec(number, folder, proxy, port, http)
+    port, peer, http = free_ports(PORTS_OF_A_NODE)
+    return NodeSpec(number, folder, port, port, http, host=BEHIND_HOST, listen_host=BEHIND_HOST, peer=peer)
 
 
 def initial_config(spec: NodeSpec, everyone: Sequence[NodeSpec], splits: Sequence[str], settings: str) -> str:
     """Returns the TOML configuration for one of the cluster's initial nodes."""
     addresses = {n.number: (n.public_address, n.public_http_address) for n in everyone}
-    tables = initial_tables(addresses, splits)
+    tables = initial_tables(addresses, splits, {n.number: n.peer for n in everyone if n.peer})
     return f'cluster_id = "{CLUSTER_ID}"\nnode = {spec.number}\n{_own(spec)}{settings}\n{tables}'
 
 
-def initial_tables(addresses: Mapping[int, tuple[str, str]], splits: Sequence[str]) -> str:
+def initial_tables(
+    addresses: Mapping[int, tuple[str, str]], splits: Sequence[str], peers: Mapping[int, int] | None = None
+) -> str:
     """Returns the TOML tables that all initial nodes share.
 
-    `addresses` maps each node to its gRPC and HTTP addresses.
+    `addresses` maps each node to its gRPC and HTTP addresses, and `peers` to a peer port other than the
+    default.
     """
-    nodes = "".join(
-        f'[[nodes]]\nid = {number}\naddress = "{address}"\nhttp = "{http}"\n\n'
-        for number, (address, http) in addresses.items()
-    )
+    nodes = ""
+    for number, (address, http) in addresses.items():
+        peer = f"peer_port = {peers[number]}\n" if peers else ""
+        nodes += f'[[nodes]]\nid = {number}\naddress = "{address}"\nhttp = "{http}"\n{peer}\n'
     cuts = ", ".join(f'"{cut}"' for cut in splits)
     return f'{nodes}[[namespaces]]\nname = "default"\nsplits = [{cuts}]\n'
 
@@ -179,7 +254,8 @@ def join_config(spec: NodeSpec, by: NodeSpec, settings: str) -> str:
 
 def _own(spec: NodeSpec) -> str:
     address, http = (_joined(spec.listen_host, port) for port in (spec.port, spec.http))
-    return f'data_dir = "{spec.data}"\naddress = "{address}"\nhttp_address = "{http}"\n'
+    peer = f"peer_port = {spec.peer}\n" if spec.peer else ""
+    return f'data_dir = "{spec.data}"\naddress = "{address}"\nhttp_address = "{http}"\n{peer}'
 
 
 def _joined(host: str, port: int) -> str:

@@ -168,17 +168,19 @@ class Proxy:
         links: Links,
         who: Callable[[int, int], int | None],
         rng: random.Random,
+        *,
+        peers_above: int = PEERS_ABOVE,
     ) -> None:
         """Creates a proxy that does not listen yet.
 
         Args:
             target: The node's number.
-            port: The port on 127.0.0.1 on which the proxy listens. The peer port is at a fixed offset above
-                it.
-            behind: The address on which the node listens. Its peer port is at the same offset.
+            port: The port on 127.0.0.1 on which the proxy listens.
+            behind: The address on which the node listens.
             links: The cluster's links.
             who: A function that identifies the connecting party, given its port and the proxy's port.
             rng: The source of randomness for jitter.
+            peers_above: The offset from each of the two ports to its peer port.
         """
         self.target = target
         self.port = port
@@ -188,11 +190,12 @@ class Proxy:
         self.rng = rng
         self.connections: set[Connection] = set()
         self.accepted = 0
+        self._peers_above = peers_above
         self._servers: list[asyncio.Server] = []
 
     async def open(self) -> None:
         """Starts listening on the main and peer ports."""
-        for above in (0, PEERS_ABOVE):
+        for above in (0, self._peers_above):
             await self._listen(above)
 
     async def _listen(self, above: int) -> None:

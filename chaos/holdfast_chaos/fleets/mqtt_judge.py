@@ -77,16 +77,16 @@ def judge(seen: Observed, p99_ms: float = P99_MS) -> CheckResult:
     missing = [
         Finding("too little", f"no change during: {f}") for f in (QUIET, *seen.faults) if f not in tried
     ]
-    violations = list(_findings(seen))
+    late = []
     stats: dict[str, object] = {"devices": len(seen.taken), "changes": len(seen.changes)}
     if quiet := sorted(delays.pop(QUIET, ())):
         p50, p99 = (round(quiet[math.ceil(share * len(quiet)) - 1], 1) for share in (0.5, 0.99))
         stats |= {"timed_changes": len(quiet), "p50_ms": p50, "p99_ms": p99}
         if p99 >= p99_ms:
-            violations.append(Finding("slow", f"the p99 is {p99} ms, and must be below {p99_ms:g} ms"))
+            late.append(Finding("slow", f"the p99 is {p99} ms, and must be below {p99_ms:g} ms"))
     for fault, own in delays.items():
         stats[fault] = f"{len(own)} changes, the slowest in {max(own) / 1000:.1f} s"
-    return conclude("mqtt", violations=violations, missing=missing, stats=stats)
+    return conclude("mqtt", violations=_findings(seen), missing=missing, late=late, stats=stats)
 
 
 def _meets_its_fault(change: Change, seen: Observed) -> bool:

@@ -23,6 +23,7 @@ from holdfast.devices import Changes
 from holdfast_cli.tools.dev.mosquitto import HOST, Mosquitto
 from holdfast_cli.tools.fleet.firmware import Firmware
 
+from holdfast_chaos.cluster.layout import free_ports
 from holdfast_chaos.cluster.node_process import START_WITHIN_S, NodeEndedError
 from holdfast_chaos.fleets.mqtt_judge import FAULTS, QUIET, UPGRADE, AppliedValue, Change, Observed
 from holdfast_chaos.fleets.stage import (
@@ -59,7 +60,7 @@ class Options(NamedTuple):
 async def run(options: Options, programs: Programs, folder: Path, say: Callable[[str], None]) -> Observed:
     """Performs an MQTT run, writes its logs to `folder`, and returns the observations."""
     seen = Observed(faults=(*UPGRADE, *FAULTS) if options.release else FAULTS)
-    with Mosquitto(folder / "broker") as broker:
+    with Mosquitto(folder / "broker", port=free_ports(1)[0]) as broker:
         destinations = {"default": {"broker": broker.url, "namespaces": [NAMESPACE]}}
         async with staged(
             folder, programs, seen.failures, workers=1, destinations=destinations, release=options.release

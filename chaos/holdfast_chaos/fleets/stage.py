@@ -40,7 +40,8 @@ class _DirectCluster(Cluster):
         self.proxies.clear()
 
     def _node_specs(self, count: int) -> tuple[layout.NodeSpec, ...]:
-        return tuple(spec._replace(proxy=spec.port) for spec in super()._node_specs(count))
+        specs = super()._node_specs(count)
+        return tuple(spec._replace(proxy=spec.port, public_host=spec.host) for spec in specs)
 
 
 class Stage(NamedTuple):

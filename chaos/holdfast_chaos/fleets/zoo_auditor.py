@@ -19,6 +19,7 @@ from holdfast_chaos.fleets.zoo_device import SimulatedDevice
 from holdfast_chaos.fleets.zoo_judge import Observed
 from holdfast_chaos.fleets.zoo_listing import Audit, Entry, Intent
 from holdfast_chaos.fleets.zoo_plan import FIELD, Value
+from holdfast_chaos.verdict import STUCK_S
 
 ZONE: Final = {"zone": "north"}
 ZONE_DEFAULT: Final = 50
@@ -28,7 +29,7 @@ FIRST, SECOND, LOST, LAST = 20, 35, 51, 65
 CHANGES: Final = ("nothing", "nothing", "set", "set", "set while off")
 DRIFTS: Final = (*CHANGES, "dial", "dial and same row", "unset", "empty row", "reset", "relabel")
 QUIET_S: Final = 20.0
-"""How long a fleet gets without a fault to agree with its listing."""
+"""How long a fleet gets without a fault to agree with its listing, or the seed is slow."""
 RETRY_S: Final = 1.0
 
 
@@ -168,21 +169,27 @@ class Auditor:
         await self.audit("full")
 
     async def audit(self, occasion: str) -> None:
-        """Records the first listing that agrees with the devices, or else the last after `QUIET_S`.
+        """Records the first listing that agrees with the devices, or else the last after `STUCK_S`.
 
         Nothing tells when the last message has arrived, so only waiting makes sure that the fleet is quiet.
         """
-        began = time.monotonic()
+        began, is_late = time.monotonic(), False
         while True:
             await self._let_devices_ask()
             audit = await persistently(partial(self._list, occasion))
             if not any(audit.findings()):
+                if is_late:
+                    self._seen.late_audits.append(occasion)
                 break
-            now = time.monotonic()
-            if now > began + QUIET_S and self._seen.is_calm(now - QUIET_S, now):
+            if self._has_been_calm(began, STUCK_S):
                 break
+            is_late = is_late or self._has_been_calm(began, QUIET_S)
             await asyncio.sleep(RETRY_S)
         self._seen.audits.append(audit)
+
+    def _has_been_calm(self, began: float, seconds: float) -> bool:
+        now = time.monotonic()
+        return now > began + seconds and self._seen.is_calm(now - seconds, now)
 
     async def _let_devices_ask(self) -> None:
         """Lets the devices that poll do so once. The others rely on the bridge or their watch."""

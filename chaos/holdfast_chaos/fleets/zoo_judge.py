@@ -64,6 +64,7 @@ class Observed:
         reason: Why the rollout aborted on its own, if it did.
         overwritten: How often the backend has written a device that had got the value.
         audits: What `--differs` has listed whenever the fleet was quiet.
+        late_audits: The occasions after which the listing has agreed with the devices only late.
         refused_when_full: The changes that a full namespace has refused, although they enlarge nothing.
         returned_at: When the devices came back for good.
     """
@@ -79,6 +80,7 @@ class Observed:
     reason: str = ""
     overwritten: int = 0
     audits: list[Audit] = field(default_factory=list)
+    late_audits: list[str] = field(default_factory=list)
     refused_when_full: dict[str, str] = field(default_factory=dict)
     returned_at: float = math.inf
 
@@ -126,7 +128,8 @@ def judge(seen: Observed) -> CheckResult:
         "unseen": len(_passed_unseen(seen)),
         **tally(seen.audits),
     }
-    return conclude("zoo", violations=unique_findings.values(), stats=stats)
+    late = [Finding("slow", f"the fleet agreed with its listing late ({each})") for each in seen.late_audits]
+    return conclude("zoo", violations=unique_findings.values(), late=late, stats=stats)
 
 
 def summary(figures: Sequence[Mapping[str, Any]]) -> str:

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from holdfast_cli.tools.dev.mosquitto import HOST, OPEN, Mosquitto
 
+from holdfast_chaos.cluster.layout import free_ports
 from holdfast_chaos.fleets import zoo_namespace
 from holdfast_chaos.fleets.stage import NAMESPACE, Programs, Stage, for_each, restart, staged
 from holdfast_chaos.fleets.zoo_auditor import ZONE, ZONE_DEFAULT, settled
@@ -62,7 +63,7 @@ async def run(options: Options, programs: Programs, folder: Path, say: Callable[
         for seed in options.seeds
     }
     config = OPEN if options.shows_log else OPEN.replace("log_dest topic\n", "")
-    with Mosquitto(folder / "broker", config) as broker:
+    with Mosquitto(folder / "broker", config, port=free_ports(1)[0]) as broker:
         destinations = {"default": {"broker": broker.url, "namespaces": [NAMESPACE]}}
         async with staged(folder, programs, failures, workers=1, destinations=destinations) as stage:
             await _Wave(options, stage, broker, left, say).perform(folder / "backups")

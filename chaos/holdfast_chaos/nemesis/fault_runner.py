@@ -123,4 +123,6 @@ def _kind(error: Exception) -> str:
         return "served"
     if isinstance(error, LostPlanError):
         return "lost"
-    return "stuck" if isinstance(error, NodeEndedError | TimeoutError) else "nemesis"
+    if isinstance(error, TimeoutError):
+        return "timeout"
+    return "stuck" if isinstance(error, NodeEndedError) else "nemesis"

@@ -20,6 +20,8 @@ SERVES_WITHIN_S: Final = 60.0
 GAP_MS_MAX: Final = 2000
 WRITES_MIN: Final = 20
 """The number of writes that must be acknowledged before the failure, or the run is void."""
+TIMING_RULES: Final = frozenset({"slow", "gap"})
+"""The rules that a slow machine can break."""
 SHOWN_MAX: Final = 3
 """The maximum number of findings per rule in a result line."""
 
@@ -170,13 +172,19 @@ def result(seen: Observed, *, is_patient: bool = False) -> dict[str, Any]:
     """Returns the verdict and stats for a result line. `is_patient` skips the timing rules."""
     broken: dict[str, list[str]] = {}
     for rule, message in findings(seen):
-        if not (is_patient and rule in ("slow", "gap")):
+        if not (is_patient and rule in TIMING_RULES):
             broken.setdefault(rule, []).append(message)
     acked = seen.acknowledged().values()
     is_void = seen.serves_s is None or sum(at < seen.killed_ms for at in acked) < WRITES_MIN
     empty = sum(each["on_node"] is None for each in seen.ranges)
+    if broken.keys() - TIMING_RULES:
+        verdict = Verdict.INVALID
+    elif is_void:
+        verdict = Verdict.VOID
+    else:
+        verdict = Verdict.SLOW if broken else Verdict.VALID
     return {
-        "verdict": (Verdict.INVALID if broken else Verdict.VOID if is_void else Verdict.VALID).value,
+        "verdict": verdict.value,
         "broken": {rule: messages[:SHOWN_MAX] for rule, messages in broken.items()},
         "serves_s": seen.serves_s,
         "gaps_ms": seen.gaps_ms(),

@@ -14,7 +14,7 @@ from holdfast_chaos.verdict import CheckResult, Finding, conclude
 MEASURED: Final = "order/"
 """The prefix of the keys that the reader watches."""
 RATE_SHARE_MIN: Final = 0.95
-"""The share of the target rate that the writers must achieve, or the run is void."""
+"""The share of the target rate that the writers must achieve, or the run is slow."""
 
 
 class Limits(NamedTuple):
@@ -119,13 +119,17 @@ def judge(seen: Observed, limits: Limits) -> CheckResult:
         stats["promotion_s"] = round(seen.promotion_s, 1)
         stats["gap_ms"] = round(seen.failed_ms - seen.complete_until_ms)
         stats["keys_lost_after_that_time"] = len(seen.lost())
-    missing = []
-    if stats["writes_per_s"] < RATE_SHARE_MIN * limits.rate:
-        missing.append(Finding("too little", f"{stats['writes_per_s']} writes a second, not {limits.rate:g}"))
+    missing = [] if lags else [Finding("too little", "no write was measured")]
     if not seen.counts["syncs_with_a_point_of_the_other_region"]:
         missing.append(Finding("too little", "no device has changed over"))
-    violations = [*_of_times(stats, limits), *_of_data(seen)]
-    return conclude("regions", violations=violations, missing=missing, stats=stats | seen.counts)
+    violations = list(_of_data(seen))
+    if lags and lags[0] == math.inf:
+        violations.append(Finding("stuck", f"none of {len(lags)} writes has reached the second region"))
+    if stats.get("gap_ms", 0) < -limits.gap_ms:
+        message = f"the mirror is said to be complete until {-stats['gap_ms']:g} ms after the failure"
+        violations.append(Finding("gap", message))
+    late = _of_times(stats, limits)
+    return conclude("regions", violations=violations, missing=missing, late=late, stats=stats | seen.counts)
 
 
 def _whole(ms: float) -> float:
@@ -133,8 +137,10 @@ def _whole(ms: float) -> float:
 
 
 def _of_times(stats: Mapping[str, float], limits: Limits) -> Iterator[Finding]:
+    if stats["writes_per_s"] < RATE_SHARE_MIN * limits.rate:
+        yield Finding("rate", f"{stats['writes_per_s']} writes a second, not {limits.rate:g}")
     for rule, name in (("lag", "lag_p99_ms"), ("slow", "promotion_s"), ("gap", "gap_ms")):
-        if abs(stats.get(name, 0)) > (limit := getattr(limits, name)):
+        if stats.get(name, 0) > (limit := getattr(limits, name)):
             yield Finding(rule, f"{name} is {stats[name]:g}, but the limit is {limit:g}")
 
 

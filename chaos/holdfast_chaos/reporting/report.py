@@ -73,7 +73,7 @@ body { margin:0 auto; max-width:1160px; padding:24px 16px 64px; color:var(--ink)
 h1 { font-size:1.5rem; margin:.2em 0; } h2 { font-size:1.1rem; margin:2em 0 .5em; }
 .verdict { display:inline-block; padding:.1em .6em; border-radius:.3em; color:var(--paper); font-weight:600; }
 .valid { background:var(--ok); } .invalid { background:var(--bad); } .unknown { background:var(--doubt); }
-.void { background:var(--void); }
+.void { background:var(--void); } .slow { background:var(--a); }
 .soft { color:var(--soft); } code, pre { font:13px/1.45 ui-monospace, monospace; }
 pre { background:var(--panel); padding:10px 12px; overflow-x:auto; border-radius:6px; }
 pre.command { white-space:pre-wrap; } td.word { white-space:nowrap; }
@@ -238,13 +238,15 @@ def _violations(results: Sequence[CheckResult], operations: Sequence[Operation])
     findings = [(result, finding) for result in results for finding in result.findings]
     if not findings:
         return
+    findings.sort(key=lambda each: each[1].verdict is not Verdict.INVALID)
     yield "<h2>Findings</h2>"
     if any(finding.story for _, finding in findings):
         yield _caption(_FINDINGS_KEY)
     by_line = {operation.invoke.line: operation for operation in operations}
     for at, (result, finding) in enumerate(findings):
         where = escape(f"{finding.key}: {finding.message}" if finding.key else finding.message)
-        yield f"<p><b>{escape(f'{result.checker}, {finding.rule}')}</b>: {where}</p>"
+        title = escape(f"{result.checker}, {finding.rule}")
+        yield f"<p>{_badge(finding.verdict)} <b>{title}</b>: {where}</p>"
         shown = _operations_of(finding, by_line)
         if shown and at < DRAWN_MAX:
             yield f'<div class="wide">{_drawn(shown)}</div>'

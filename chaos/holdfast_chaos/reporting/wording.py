@@ -11,9 +11,10 @@ from holdfast_chaos.verdict import Verdict
 
 MEANINGS: Final = {
     Verdict.VALID: "No rule was broken, and enough happened for the run to count.",
-    Verdict.INVALID: "A rule was broken; the findings show where.",
+    Verdict.INVALID: "A promise was broken; the findings show where.",
     Verdict.UNKNOWN: "A checker could not finish, so this run is not a pass.",
     Verdict.VOID: "Too little happened to prove anything, so this run is not a pass.",
+    Verdict.SLOW: "Every promise was kept, but a time or a rate was missed. The machine may be slow or busy.",
 }
 WHY_LONGER: Final = (
     "every planned fault runs: each waits until the previous one is healed and --rest has passed,"

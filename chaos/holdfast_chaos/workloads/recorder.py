@@ -1,6 +1,6 @@
 """Writes the events of a run to its record file, timestamping all of them with one clock.
 
-It also counts how operations end, to report progress.
+It also counts how operations end, to report progress, and knows when a write has last succeeded.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import Any
 
 from holdfast._shared import system
 
-from holdfast_chaos.history.operation import Ending, ending_of
+from holdfast_chaos.history.operation import WRITES, Ending, ending_of
 from holdfast_chaos.history.record import Event, Type
 from holdfast_chaos.history.record_file import RecordFile
 
@@ -25,6 +25,7 @@ class Recorder:
         self._file = file
         self._begun = system.monotonic()
         self.counts: Counter[Ending] = Counter()
+        self.written_s = 0.0
 
     def now_ns(self) -> int:
         """Returns the nanoseconds since the start of the record."""
@@ -41,6 +42,8 @@ class Recorder:
         self._file.append(event)
         if type_ not in (Type.INVOKE, Type.NOTE):
             self.counts[ending_of(event)] += 1
+        if type_ is Type.OK and f in WRITES:
+            self.written_s = event.time_ns / 1e9
         return event
 
     def note(self, f: str, value: Any = None, **fields: Any) -> None:
