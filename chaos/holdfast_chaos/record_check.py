@@ -2,7 +2,7 @@
 
 The workload decides which checkers apply (`WORKLOADS`). Every record is also checked by `availability`
 (enough happened, and the cluster recovered). The header's settings enable `completion`, `calls` and `leases`.
-`replicas` and `labels` run if the record has notes for them.
+`replicas`, `labels` and `site` run if the record has notes for them.
 
 A checker that raises an exception yields UNKNOWN with the error: a broken checker never counts as a pass.
 """
@@ -28,7 +28,7 @@ from holdfast_chaos.checkers import (
     values,
     watches,
 )
-from holdfast_chaos.checkers.services import cache, device_writes, fleet, locks
+from holdfast_chaos.checkers.services import cache, device_writes, fleet, locks, site
 from holdfast_chaos.checkers.watch_notes import changes_of, gone, stuck, watches_of
 from holdfast_chaos.history.operation import FOREVER, Operation, notes, pair
 from holdfast_chaos.history.record import Event, Header, Record
@@ -151,6 +151,10 @@ CHECKERS: Final[dict[str, Checker]] = {
         lambda case: device_writes.check(case.notes),
         "A device's write counts once and returns its own version, also across deletes.",
     ),
+    "site": Checker(
+        lambda case: site.check(case.notes),
+        "Devices run their defaults and own values, and the cluster says only true things of them.",
+    ),
     "cache": Checker(lambda case: cache.check(case.notes), "No read returns a row that was invalidated."),
     "calls": Checker(lambda case: calls.check(case.operations), "No call fails or has an unknown outcome."),
     "leases": Checker(lambda case: leases.check(case.operations), "Read leases have served some reads."),
@@ -192,6 +196,8 @@ def check_record(record: Record, budget: Budget | None = None) -> tuple[CheckRes
         question = Finding("workload", f"no checker is known for the workload {record.header.workload!r}")
         return (conclude("workload", undecided=[question]),)
     every = [*names, "availability"]
+    if any(note.f == site.NOTE for note in noted):
+        every.append("site")
     if case.setting("no_errors", False):
         every.append("calls")
     if case.setting("leases", False):

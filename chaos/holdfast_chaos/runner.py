@@ -17,7 +17,7 @@ import random
 import shutil
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol
@@ -51,6 +51,7 @@ from holdfast_chaos.workloads.fleet_users import FleetUsers
 from holdfast_chaos.workloads.label_operator import LabelOperator
 from holdfast_chaos.workloads.recorder import Recorder
 from holdfast_chaos.workloads.replica_monitor import ReplicaMonitor
+from holdfast_chaos.workloads.site import Site, create_namespace
 from holdfast_chaos.workloads.timed_users import TimedUsers
 from holdfast_chaos.workloads.watchers import PREFIX, Watcher, record_changes
 
@@ -238,12 +239,15 @@ async def run(options: RunOptions, folder: Path, say: Callable[[str], None] = la
             await cluster.admin.use_leases()
         if options.workload in ("fleet", "ttl"):
             await cluster.admin.stop_eviction()
+        if _has_site(options):
+            await create_namespace(cluster)
         say(f"{options.nodes} nodes are ready; the load begins")
         with RecordFile(path, header) as file:
             recorder = Recorder(file)
             try:
                 parts = _parts_of(options, cluster, recorder)
-                await Run(options, cluster, recorder, plan, parts, say).execute()
+                async with parts.site.opened() if parts.site else nullcontext():
+                    await Run(options, cluster, recorder, plan, parts, say).execute()
             except Exception as error:  # noqa: BLE001 - the record so far is checked all the same
                 recorder.note("broken-off", {"text": f"{type(error).__name__}: {error}"})
                 say(f"the run was cut off by an error: {error!r}")
@@ -268,6 +272,11 @@ class Parts(NamedTuple):
     users: Users | None
     labels_every_s: float = label_operator.EVERY_S
     watchers: int = WATCHERS
+    site: Site | None = None
+
+
+def _has_site(options: RunOptions) -> bool:
+    return options.workload == "fleet" and not options.release  # groups need a finalized upgrade
 
 
 def _parts_of(options: RunOptions, cluster: Cluster, recorder: Recorder) -> Parts:
@@ -277,6 +286,7 @@ def _parts_of(options: RunOptions, cluster: Cluster, recorder: Recorder) -> Part
         connect=unary_calls.connect if options.unary else holdfast.connect,
         monitor=ReplicaMonitor(cluster, recorder),
         users=users and users(cluster.endpoints, recorder, random.Random(f"{options.seed} users")),
+        site=Site(cluster, recorder, random.Random(f"{options.seed} site")) if _has_site(options) else None,
     )
 
 
@@ -325,6 +335,7 @@ class Run:
             parts.labels_every_s,
         )
         self._users = parts.users
+        self._site = parts.site
         self._watchers = parts.watchers
         self._is_over = False
 
@@ -355,6 +366,8 @@ class Run:
             await self._replica_monitor.record_logs()
             if client is not None:
                 await self._record_changes(client, beginning)
+            if self._site is not None:
+                await self._site.conclude(self._say)
             self._recorder.note("end")
         finally:
             await self._client_pool.close()
@@ -416,6 +429,8 @@ class Run:
             ):
                 group.create_task(self._faults())
                 clients = group.create_task(self._client_pool.run(lambda: self._is_over))
+                if self._site is not None:
+                    group.create_task(self._site.run(lambda: self._is_over))
                 if self._users is not None:
                     users = group.create_task(self._users.run())
                     clients.add_done_callback(lambda _: users.cancel())

@@ -268,7 +268,7 @@ DESCRIPTIONS: Final = {
     "txn": "Runs transactions and scans on groups of three keys.",
     "device": "Mostly reads a few hot keys, in bursts.",
     "cache": "Caches the rows of a simulated database, and invalidates them.",
-    "fleet": "Updates device documents while devices sync them.",
+    "fleet": "Syncs devices with groups, a schema and queries; then restores them and fills a node.",
 }
 """What the clients of each workload do."""
 
