@@ -26,6 +26,7 @@ from tests.planted.read_bugs import READ_BUGS
 from tests.planted.reshape_bugs import RESHAPE_BUGS
 from tests.planted.rollout_bugs import ROLLOUT_BUGS
 from tests.planted.round_bugs import ROUND_BUGS
+from tests.planted.site_bugs import SITE_BUGS
 from tests.planted.time_bugs import TIME_BUGS
 from tests.planted.zoo_bugs import ZOO_BUGS
 
@@ -54,5 +55,6 @@ EVERY_BUG = BUGS | {
         *FOLLOW_BUGS,
         *RACE_BUGS,
         *ZOO_BUGS,
+        *SITE_BUGS,
     )
 }

@@ -210,6 +210,18 @@ FINDERS = {
         ),
     ),
     **_finders("virtual/test_device_reserve.py", {"bookkeeping-has-no-reserve": "OUT_OF_SPACE"}),
+    **_in_file(
+        "unit/holdfast_node/rpc/placement/test_convert.py",
+        {"test_a_new_namespace_has_defaults": ["new-namespace-evicts-permanent-keys"]},
+    ),
+    **_in_file(
+        "property/test_idle_syncs.py",
+        {
+            "test_a_device_is_not_idle_from_the_moment_at_which_its_group_changes": [
+                "idle-sync-misses-new-defaults"
+            ]
+        },
+    ),
 }
 
 

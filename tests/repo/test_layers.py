@@ -93,6 +93,7 @@ PURE = (
     "holdfast_chaos.plan.schedule",
     "holdfast_chaos.linearizability.search",
     "holdfast_chaos.checkers.sets",
+    "holdfast_chaos.checkers.services.site",
     "holdfast_chaos.history.key_access",
     "holdfast_chaos.reporting.timeline",
     "holdfast_chaos.linearizability.unit_model",

@@ -33,7 +33,7 @@ MEMORY_MIB: Final = 256
 VALUE_BYTES: Final = 512 << 10
 FILL_MIB_MAX: Final = MEMORY_MIB // 2
 """More than such a node has for keys."""
-FILL_PAUSE_S: Final = 0.03
+FILL_PAUSE_S: Final = 0.01
 """The pause between two values, so that the node notices in time that it is full."""
 ROUND_PAUSE_S: Final = 0.5
 CALL_S: Final = 10.0
@@ -42,11 +42,17 @@ CALL_S: Final = 10.0
 async def create_namespace(cluster: Cluster) -> None:
     """Creates the site's namespace, before the time of the load begins."""
     async with _connect_admin(cluster) as admin:
-        await admin.create_namespace(NAMESPACE, eviction="noevict", hashed=True, shards=2, indexed_paths=INDEXED)
+        await admin.create_namespace(
+            NAMESPACE, eviction="noevict", hashed=True, shards=2, indexed_paths=INDEXED
+        )
 
 
 def _connect_admin(cluster: Cluster) -> AbstractAsyncContextManager[holdfast.admin.AdminClient]:
     return holdfast.admin.connect(cluster.endpoints, timeout_s=STUCK_S)
+
+
+async def _keys_of(client: holdfast.Client) -> set[bytes]:
+    return {item.key async for item in client.scan(keys_only=True)}
 
 
 class Site:
@@ -136,7 +142,8 @@ class Site:
             keys, refusal = await self._fill(client)
             self._users.note("full", refusal=refusal)
             await self._users.play_full_round()
-            lost = [key for key in keys if await answer_of(partial(client.get, key)) is None]
+            stored = await answer_of(partial(_keys_of, client))
+            lost = [key for key in keys if key.encode() not in stored]
             self._users.note("permanent_keys", written=len(keys), lost=lost)
         await self._admin.delete_namespace(STORE)
 

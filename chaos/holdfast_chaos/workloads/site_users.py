@@ -118,7 +118,9 @@ class SiteUsers:
         devices = self.client.devices
         for name in self._names:
             await self._get(name)
-        for path, values in zip(("labels/place", *INDEXED), (PLACES, range(LEVEL_MAX + 1), MODES), strict=True):
+        for path, values in zip(
+            ("labels/place", *INDEXED), (PLACES, range(LEVEL_MAX + 1), MODES), strict=True
+        ):
             value = self._rng.choice(values)
             names = await answer_of(partial(self._list, where=f"{path}={value}"))
             self.note("find", path=path, value=value, names=names)
@@ -203,7 +205,9 @@ class SiteUsers:
         before = await self._version(firmware.name)
         changes = await self._sync(firmware, None)
         versions = [before, await self._version(firmware.name)]
-        self.note("idle_sync", device=firmware.name, patch=changes.patch if changes else None, versions=versions)
+        self.note(
+            "idle_sync", device=firmware.name, patch=changes.patch if changes else None, versions=versions
+        )
 
 
 def _facts(document: Device) -> Values:

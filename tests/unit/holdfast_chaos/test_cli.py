@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import json
 import shlex
+import socket
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
 from holdfast._shared.floor import RELEASE_MIN
 from holdfast_chaos.cli import command_of, nemeses_named, root
-from holdfast_chaos.cluster import releases
+from holdfast_chaos.cluster import layout, releases
 from holdfast_chaos.history.record import Record
 from holdfast_chaos.history.record_file import RecordFile
 from holdfast_chaos.runner import RunOptions, header_of
+from holdfast_chaos.verdict import Verdict
 
 from tests.release import released
 from tests.unit.holdfast_chaos.records import Script
@@ -74,6 +77,54 @@ def test_json_output(tmp_path):
     assert document["verdict"] == "invalid"
     assert document["header"]["workload"] == "register"
     assert {c["checker"]: c["verdict"] for c in document["checkers"]}["linearizability"] == "invalid"
+
+
+def test_a_missed_rate_is_slow_unless_a_promise_was_broken_too(tmp_path):
+    """Exit status 4. Each finding has its own verdict."""
+    settings = {"demands": {"operations_min": 1, "rate_min": 1e6}}
+    slow = run(saved(tmp_path, good().record(settings=settings)))
+    (tmp_path / "both").mkdir()
+    both = run(saved(tmp_path / "both", bad().record(settings=settings)), "-o", "json")
+    findings = [finding for each in json.loads(both.stdout)["checkers"] for finding in each["findings"]]
+
+    assert (slow.exit_code, both.exit_code) == (4, 1)
+    assert "SLOW\nEvery promise was kept" in slow.output
+    assert {("linearizable", "invalid"), ("rate", "slow")} <= {(f["rule"], f["verdict"]) for f in findings}
+
+
+def test_every_command_that_starts_processes_takes_ports():
+    having = {name for name, each in root.commands.items() if any(p.name == "ports" for p in each.params)}
+
+    assert root.commands.keys() - having == {"check", "list", "report"}
+
+
+@pytest.mark.parametrize("command", ["run", "recover", "rollout"])
+@pytest.mark.parametrize(
+    ("ports", "says"),
+    [
+        ("20000", "not a range"),
+        ("20010-20000", "not a range"),
+        ("80-200", "from 1024 to 55535"),
+        ("60000-60100", "from 1024 to 55535"),
+        ("20000-20007", "20000-20007 has 8 of the"),
+    ],
+)
+def test_an_unfit_range_of_ports_is_refused_before_anything_starts(tmp_path, command, ports, says):
+    told = CliRunner().invoke(root, [command, "--ports", ports, "--out", str(tmp_path / "run")])
+
+    assert (told.exit_code, list(tmp_path.iterdir())) == (2, [])
+    assert says in told.output
+
+
+def test_a_range_whose_ports_are_taken_is_refused(tmp_path):
+    """By a server, or by another run that has not started its node yet."""
+    first = layout.free_base_port([0, 1])
+    with socket.create_server(("127.0.0.1", first + layout.PEERS_ABOVE)):
+        for taken in (first, first + layout.PEERS_ABOVE):
+            told = started(tmp_path, f"--ports {taken}-{taken + 2}")
+
+            assert told.exit_code == 2
+            assert f"({taken} is taken" in told.output
 
 
 def test_unknown_and_void_are_no_pass(tmp_path):
@@ -251,18 +302,23 @@ def started(folder: Path, words: str) -> Result:
 def planned(monkeypatch) -> list[RunOptions]:
     """Collects the options of runs instead of starting them."""
     runs: list[RunOptions] = []
-    monkeypatch.setattr("holdfast_chaos.cli.harness._one_run", lambda options, _: runs.append(options) or 0)
+
+    def collect(options: RunOptions, *_: object) -> SimpleNamespace:
+        runs.append(options)
+        return SimpleNamespace(verdict=Verdict.VALID)
+
+    monkeypatch.setattr("holdfast_chaos.cli.harness._run_and_report", collect)
     return runs
 
 
 @pytest.mark.parametrize(
     ("words", "limits"),
     [
-        ("", (100, 6000, 2000)),
-        ("--rate 6000", (100, 6000, 2000)),
-        ("--rate 60 --time 20", (10, 200, 2000)),
+        ("", (100, 100, 2000)),
+        ("--rate 6000", (100, 100, 2000)),
+        ("--rate 60 --time 20", (10, 100, 2000)),
         ("--rate 10 --time 20", (1.7, 100, 6000)),
-        ("--rate 10 --time 20 --rate-min 0 --recovery-ms 700", (0, 0, 700)),
+        ("--rate 10 --time 20 --rate-min 0 --recovery-ms 700", (0, 100, 700)),
         ("--rate 2 --time 20 --operations-min 30", (0.3, 30, 30000)),
     ],
 )
@@ -288,7 +344,7 @@ def test_a_run_that_is_too_small_to_count_is_refused(tmp_path, planned):
 
 
 def test_a_minimum_above_the_rate_gets_a_warning(tmp_path, planned):
-    assert "expect a void run" in started(tmp_path, "--rate 60 --rate-min 100").stderr
+    assert "expect the verdict slow" in started(tmp_path, "--rate 60 --rate-min 100").stderr
     assert planned
 
 

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
+import math
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Self
 
 import pytest
+from holdfast import BusyError, Reason
 from holdfast.testing import FakeClient
 from holdfast_chaos import runner
+from holdfast_chaos.checkers import availability
 from holdfast_chaos.cluster.admin import Replica
 from holdfast_chaos.cluster.links import Links
 from holdfast_chaos.nemesis.fault_context import FaultContext
@@ -137,6 +141,36 @@ def test_a_run_goes_from_an_empty_folder_to_a_verdict(tmp_path: Path, fakes: Non
     assert (tmp_path / "run" / "node-2.log").read_text() == "node.ready\n"
     assert said[0].startswith("3 nodes are ready")
     assert time_spent(outcome.record).startswith("The load ran for ")
+
+
+@pytest.mark.parametrize(("refusals", "verdict"), [(300, Verdict.SLOW), (math.inf, Verdict.INVALID)])
+def test_the_load_goes_on_until_it_is_clear_whether_writes_recover(
+    tmp_path: Path, fakes: None, monkeypatch, refusals: float, verdict: Verdict
+) -> None:
+    """The refusals outlast the planned load."""
+    counted = itertools.count()
+    increment = FakeClient.increment
+
+    async def refusing(*arguments: Any, **options: Any) -> Any:
+        if next(counted) < refusals:
+            raise BusyError(Reason.BUSY, "it has not recovered")
+        return await increment(*arguments, **options)
+
+    async def lasting(fault: FaultContext) -> None:
+        fault.prove("it fired")
+        await fault.wait_until_end()
+        monkeypatch.setattr(FakeClient, "increment", refusing)
+
+    monkeypatch.setattr(runner, "NEMESES", {"kill-one": lasting})
+    if refusals == math.inf:
+        monkeypatch.setattr(runner, "STUCK_S", 2.0)
+        monkeypatch.setattr(availability, "STUCK_S", 2.0)
+    options = runner.RunOptions(
+        "counter", ("kill-one",), seconds=2.5, rate=200.0, rate_min=1.0, recovery_ms=100, in_order=True
+    )
+    outcome = runner.check_run(asyncio.run(runner.run(options, tmp_path / "run")))
+
+    assert outcome.verdict is verdict, outcome.results
 
 
 def test_an_existing_folder_is_not_changed(tmp_path: Path, fakes: None) -> None:

@@ -9,12 +9,12 @@ from holdfast_chaos.verdict import FINDINGS_MAX, CheckResult, Finding, Verdict, 
 
 pytestmark = pytest.mark.extended
 
-ORDER = [Verdict.INVALID, Verdict.UNKNOWN, Verdict.VOID, Verdict.VALID]
+ORDER = [Verdict.INVALID, Verdict.UNKNOWN, Verdict.VOID, Verdict.SLOW, Verdict.VALID]
 
 
 @pytest.mark.parametrize(("first", "second"), list(itertools.combinations_with_replacement(ORDER, 2)))
 def test_the_worst_verdict_wins(first, second):
-    """INVALID, then UNKNOWN, then VOID, then VALID."""
+    """INVALID, then UNKNOWN, then VOID, then SLOW, then VALID."""
     told = [CheckResult("a", second), CheckResult("b", first)]
 
     assert overall(told) is first
@@ -31,7 +31,8 @@ def test_findings_decide_the_verdict():
     one = [Finding("r", "m")]
 
     assert conclude("c").verdict is Verdict.VALID
-    assert conclude("c", missing=one).verdict is Verdict.VOID
+    assert conclude("c", late=one).verdict is Verdict.SLOW
+    assert conclude("c", late=one, missing=one).verdict is Verdict.VOID
     assert conclude("c", missing=one, undecided=one).verdict is Verdict.UNKNOWN
     assert conclude("c", missing=one, undecided=one, violations=one).verdict is Verdict.INVALID
     assert conclude("c", missing=one, undecided=one, violations=one).found == 3
@@ -56,7 +57,9 @@ def test_the_json_form():
                 "checker": "c",
                 "verdict": "invalid",
                 "found": 1,
-                "findings": [{"rule": "r", "message": "m", "key": "k", "story": ["one", "two"]}],
+                "findings": [
+                    {"rule": "r", "verdict": "invalid", "message": "m", "key": "k", "story": ["one", "two"]}
+                ],
                 "figures": {"keys": 2},
             }
         ],

@@ -195,7 +195,10 @@ class _Books:
                 yield "wrong differs", f"{name} is not listed, but has not reported since the restore"
             elif not document.is_copied and (name in names) != (document.reported != settings):
                 said = "listed" if name in names else "not listed"
-                yield "wrong differs", f"{name} is {said}; it should run {settings}, and reports {document.reported}"
+                yield (
+                    "wrong differs",
+                    f"{name} is {said}; it should run {settings}, and reports {document.reported}",
+                )
 
     def permanent_keys(self, written: int, lost: list[str]) -> Iterator[tuple[str, str]]:
         self.stats["permanent_keys"] += written

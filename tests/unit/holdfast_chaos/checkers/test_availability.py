@@ -28,14 +28,23 @@ def test_a_valid_run_recovers_within_the_bound():
     assert (figures["recovery_ms"], figures["without_write_ms"]) == (101.0, 200.0)
 
 
-def test_a_late_recovery_is_a_violation():
-    """The first success after healing comes too late, or never."""
+def test_a_late_recovery_is_slow():
+    """If the record ends before any success, nobody knows whether there would have been one."""
     late = fault(busy((0, 1000), (3500, 9000)), 1000, 1200)
     never = fault(busy((0, 1000)).refused("put", "y", at=(8000, 9000)), 1000, 1200)
 
     assert rules(judged(late, ok_share_min=0.0)) == ["recovery", "recovery"]
-    assert "recovery" in rules(judged(never))
+    assert judged(late, ok_share_min=0.0).verdict is Verdict.SLOW
+    assert judged(never).verdict is Verdict.UNKNOWN
     assert rules(judged(late, recovery_ms=5000.0)) == []
+
+
+def test_a_cluster_that_does_not_recover_in_a_minute_is_stuck():
+    never = fault(busy((0, 1000)).refused("put", "y", at=(62_000, 63_000)), 1000, 1200)
+    at_last = fault(busy((0, 1000), (62_000, 63_000)), 1000, 1200)
+
+    for script in (never, at_last):
+        assert (judged(script).verdict, rules(judged(script))[0]) == (Verdict.INVALID, "stuck")
 
 
 def test_recovery_needs_quiet_time():
@@ -97,7 +106,8 @@ def test_the_rate_covers_the_time_of_faults():
     assert (figures["outage_s"], figures["answered_per_s"]) == (2.0, 151.9)
     assert figures["answered_per_s_outside_outages"] == pytest.approx(411, abs=2)
     assert rules(judged(script, rate_min=150.0)) == []
-    assert rules(judged(script, rate_min=152.0)) == ["operations"]
+    assert rules(judged(script, rate_min=152.0)) == ["rate"]
+    assert judged(script, rate_min=152.0).verdict is Verdict.SLOW
     assert rules(judged(busy((0, 2000), (4000, 9000)), rate_min=150.0)) == []
 
 

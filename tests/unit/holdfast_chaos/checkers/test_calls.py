@@ -24,3 +24,10 @@ def test_every_call_without_a_definite_answer_has_failed():
 
     assert broken(no_errors=True) == [["failed call"] * 4]
     assert broken() == []
+
+
+def test_a_call_that_only_ran_into_its_deadline_is_slow():
+    script = Script().op("put", "a", at=(0, 3000), told=Type.INFO, error="DEADLINE")
+    results = check_record(script.record(settings={"no_errors": True}))
+
+    assert [result.verdict for result in results if result.checker == "calls"] == ["slow"]

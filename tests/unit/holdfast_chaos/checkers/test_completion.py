@@ -57,6 +57,7 @@ def test_a_run_that_was_cut_off_shows_the_reason():
     ("kind", "rule", "verdict"),
     [
         ("stuck", "stuck", Verdict.INVALID),
+        ("timeout", "timeout", Verdict.SLOW),
         ("served", "served damage", Verdict.INVALID),
         ("lost", "lost plan", Verdict.INVALID),
         ("nemesis", "nemesis", Verdict.VOID),
@@ -67,6 +68,13 @@ def test_the_kind_of_a_failure_decides_the_verdict(kind, rule, verdict):
     told = completion.check(noted({"phase": "error", "kind": kind, "text": "so"}).notes, has_end=True)
 
     assert (rules(told), told.verdict) == ([rule], verdict)
+
+
+def test_a_timeout_from_which_the_cluster_does_not_recover_is_a_violation():
+    script = noted({"phase": "error", "kind": "timeout", "text": "so"}).note("unwell", {"text": "down"}, at=9)
+    told = completion.check(script.notes, has_end=True)
+
+    assert (rules(told), told.verdict) == (["stuck", "unhealthy"], Verdict.INVALID)
 
 
 def test_a_run_without_its_end_is_void():

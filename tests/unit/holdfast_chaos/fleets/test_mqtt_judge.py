@@ -34,7 +34,10 @@ def observed(taken, reported=6):
 )
 def test_each_rule_can_fail(taken, reported, rules):
     """A delta may be repeated, and may be slow during a fault."""
-    assert [finding.rule for finding in judge(observed(taken, reported)).findings] == rules
+    result = judge(observed(taken, reported))
+
+    assert [finding.rule for finding in result.findings] == rules
+    assert (result.verdict == "slow") == (rules == ["slow"])
 
 
 def test_an_upgrade_without_changes_during_its_steps_proves_nothing():

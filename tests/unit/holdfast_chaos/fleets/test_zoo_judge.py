@@ -147,3 +147,7 @@ def test_the_summary_says_how_the_rollouts_of_each_purpose_ended():
         "devices: 3 in all, 0 grpc, 0 unseen",
         "audited: 0 same, 1 differs, 0 unreported, 0 restored, 0 doubted",
     ]
+
+
+def test_a_listing_that_agrees_late_is_slow():
+    assert judged(DONE, UNDONE, late_audits=["undone"]).verdict == "slow"

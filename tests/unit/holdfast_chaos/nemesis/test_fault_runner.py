@@ -104,6 +104,7 @@ def test_a_failed_fault_ends_the_schedule(tmp_path: Path) -> None:
             ServedDamageError("it served"),
             LostPlanError("no plan 3"),
             ValueError("typo"),
+            TimeoutError("no leader"),
         )
     ):
 
@@ -117,7 +118,7 @@ def test_a_failed_fault_ends_the_schedule(tmp_path: Path) -> None:
         assert [value["phase"] for value in notes] == ["begin", "error", "healed"]
         assert fault_runner.errors
 
-    assert kinds == ["stuck", "served", "lost", "nemesis"]
+    assert kinds == ["stuck", "served", "lost", "nemesis", "timeout"]
 
 
 def test_a_fault_whose_node_is_down_has_no_proof(tmp_path: Path) -> None:

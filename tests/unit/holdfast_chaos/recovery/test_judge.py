@@ -77,7 +77,8 @@ def fenced(lock, at_ms, *later):
 def test_an_observation_breaks_exactly_its_rule(rule, changes):
     """None: the plan or the client's warning permits it."""
     line = result(replace(GOOD, **changes))
-    assert (line["verdict"], list(line["broken"])) == (("invalid", [rule]) if rule else ("valid", []))
+    verdict = "slow" if rule in ("slow", "gap") else "invalid"
+    assert (line["verdict"], list(line["broken"])) == ((verdict, [rule]) if rule else ("valid", []))
 
 
 @pytest.mark.parametrize("changes", [{"serves_s": None}, {"writes": {}, "stored": {}}])
@@ -95,7 +96,7 @@ def test_the_summary_adds_up_the_seeds_and_names_those_that_are_not_valid():
         "6 rebuilt",
         "3 empty",
         "1 of them lost",
-        "2 at abc: invalid: slow",
+        "2 at abc: slow: slow",
     ):
         assert part in text
     assert summary([]).startswith("0 seeds")

@@ -49,7 +49,7 @@ def test_a_write_arrives_with_itself_or_a_later_one():
     ("change", "rule"),
     [
         ({"arrivals": {**GOOD.arrivals, B: [Arrival("3", 900)]}}, "lag"),
-        ({"arrivals": {}}, "lag"),
+        ({"arrivals": {A: GOOD.arrivals[A]}}, "lag"),
         ({"promotion_s": 31}, "slow"),
         ({"complete_until_ms": 2900}, "gap"),
         ({"complete_until_ms": 4950}, "missing"),
@@ -61,13 +61,21 @@ def test_a_write_arrives_with_itself_or_a_later_one():
         ({"differences": {"keys": ["a is 1 and 2"]}}, "copy"),
         ({"wrong_devices": ["sensor-1 has {}"]}, "device"),
         ({"failures": ["promote failed"]}, "run"),
-        ({"measured_ms": (0, 1900)}, "too little"),
+        ({"measured_ms": (0, 1900)}, "rate"),
         ({"counts": Counter()}, "too little"),
     ],
 )
 def test_each_rule_can_be_broken(change, rule):
     """And no other rule is blamed."""
-    assert {finding.rule for finding in judge(replace(GOOD, **change), LIMITS).findings} == {rule}
+    result = judge(replace(GOOD, **change), LIMITS)
+
+    assert {finding.rule for finding in result.findings} == {rule}
+    assert (result.verdict is Verdict.SLOW) == (rule in ("lag", "slow", "gap", "rate"))
+
+
+@pytest.mark.parametrize("change", [{"arrivals": {}}, {"complete_until_ms": 8000, "promoted": None}])
+def test_a_mirror_that_gets_nothing_or_names_a_time_after_the_failure_is_not_merely_slow(change):
+    assert judge(replace(GOOD, **change), LIMITS).verdict is Verdict.INVALID
 
 
 def test_copies_differ_by_values_and_by_keys():
