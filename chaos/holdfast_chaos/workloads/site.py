@@ -92,7 +92,8 @@ class Site:
     async def _noting_failure(self, step: str) -> AsyncIterator[None]:
         try:
             yield
-        except (holdfast.HoldfastError, CommandFailedError, NodeEndedError, TimeoutError) as error:
+        except* (holdfast.HoldfastError, CommandFailedError, NodeEndedError, TimeoutError) as errors:
+            error = errors.exceptions[0]
             self._has_failed = True
             self._users.note("failure", text=f"could not {step}: {type(error).__name__}: {error}")
 
@@ -164,7 +165,7 @@ class Site:
         for number in range((FILL_MIB_MAX << 20) // VALUE_BYTES):
             key = f"permanent-{number}"
             try:
-                await answer_of(partial(client.put, key, self._rng.randbytes(VALUE_BYTES)))
+                await answer_of(partial(client.put, key, self._rng.randbytes(VALUE_BYTES)), may_be_full=True)
             except holdfast.OutOfSpaceError as error:
                 return keys, str(error)
             keys.append(key)

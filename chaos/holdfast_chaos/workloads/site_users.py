@@ -1,7 +1,7 @@
 """The operator and the devices of a site: a namespace with groups, a schema and indexed paths.
 
-They work in rounds, one call at a time, and repeat a call until it is answered. An attempt that arrives late
-changes nothing, because updates name a version and reports have a sequence number.
+They work in rounds, with one call at a time for each device, and repeat a call until it is answered. An
+attempt that arrives late changes nothing, because updates name a version and reports have a sequence number.
 `checkers/services/site.py` describes the notes.
 """
 
@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -35,12 +35,12 @@ SPEAKING: Final = 8
 MUTE: Final = "lamp-mute"
 """A device that never syncs."""
 RETRY_S: Final = 0.2
-_FINAL_ERRORS: Final = (holdfast.InvalidError, holdfast.ConditionFailedError, holdfast.OutOfSpaceError)
 
 
-async def answer_of[T](call: Callable[[], Awaitable[T]]) -> T:
+async def answer_of[T](call: Callable[[], Awaitable[T]], *, may_be_full: bool = False) -> T:
     """Repeats a call until it succeeds or is refused for good.
 
+    A lack of space is final only with `may_be_full`, since otherwise a fault has caused it.
     Raises the last error if the time is up, which allows for some faults in a row.
     """
     clock = asyncio.get_running_loop().time
@@ -48,10 +48,18 @@ async def answer_of[T](call: Callable[[], Awaitable[T]]) -> T:
     while True:
         try:
             return await call()
+        except holdfast.InvalidError, holdfast.ConditionFailedError:
+            raise
         except holdfast.HoldfastError as error:
-            if isinstance(error, _FINAL_ERRORS) or clock() > end:
+            if clock() > end or (may_be_full and isinstance(error, holdfast.OutOfSpaceError)):
                 raise
         await asyncio.sleep(RETRY_S)
+
+
+async def _together(steps: Iterable[Coroutine[Any, Any, object]]) -> None:
+    async with asyncio.TaskGroup() as tasks:
+        for step in steps:
+            tasks.create_task(step)
 
 
 @dataclass
@@ -70,6 +78,7 @@ class SiteUsers:
         self._firmware = [_Firmware(f"lamp-{number}") for number in range(SPEAKING)]
         self._names = [*(each.name for each in self._firmware), MUTE]
         self._numbers = itertools.count(1)
+        self._may_be_full = False
 
     def note(self, step: str, **facts: Any) -> None:
         self._recorder.note(NOTE, {"step": step, **facts})
@@ -78,20 +87,20 @@ class SiteUsers:
         """Sets the schema and the groups, and then creates the devices."""
         await answer_of(partial(self.client.devices.set_schema, SCHEMA))
         await self._change_groups()
-        for name in self._names:
-            await self._update(name, {"level": 0}, {"place": self._rng.choice(PLACES)})
+        await _together(
+            self._update(name, {"level": 0}, {"place": self._rng.choice(PLACES)}) for name in self._names
+        )
         await self.catch_up()
 
     async def play_round(self) -> None:
         """Changes the groups and some devices, and brings all devices up to date."""
         await self._change_groups()
-        for name in self._rng.sample(self._names, len(self._names) // 2):
-            await self._change(name)
-            await self._get(name)
+        await _together(map(self._change, self._rng.sample(self._names, len(self._names) // 2)))
         await self.catch_up()
 
     async def play_full_round(self) -> None:
         """Replaces values while a node is full. Its reserve may be used up, so writes can be refused."""
+        self._may_be_full = True
         for firmware in self._firmware:
             with suppress(holdfast.OutOfSpaceError):
                 await self._update(firmware.name, {"level": self._rng.randint(0, LEVEL_MAX)}, {})
@@ -103,21 +112,17 @@ class SiteUsers:
     async def catch_up(self) -> None:
         """Lets each device fetch, report and sync idly, with an audit while half of them have reported."""
         order = self._rng.sample(self._firmware, SPEAKING)
-        for firmware in order:
-            await self._sync(firmware, None)
-        for number, firmware in enumerate(order):
-            if number == SPEAKING // 2:
-                await self.audit()
-            await self._sync(firmware, firmware.runs)
-            await self._sync_idly(firmware)
+        await _together(self._sync(firmware, None) for firmware in order)
+        await _together(map(self._report, order[: SPEAKING // 2]))
+        await self.audit()
+        await _together(map(self._report, order[SPEAKING // 2 :]))
         await self._break_schema(self._rng.choice(self._names))
         await self.audit()
 
     async def audit(self) -> None:
         """Notes every document, and the answers to queries by a label and by the indexed paths."""
         devices = self.client.devices
-        for name in self._names:
-            await self._get(name)
+        await _together(map(self._get, self._names))
         for path, values in zip(
             ("labels/place", *INDEXED), (PLACES, range(LEVEL_MAX + 1), MODES), strict=True
         ):
@@ -161,6 +166,7 @@ class SiteUsers:
             case _:
                 await self._write(name, partial(self.client.devices.reset, name, "mode"))
                 self.note("reset", device=name, name="mode")
+        await self._get(name)
 
     async def _update(self, name: str, own: Values, labels: Values) -> None:
         await self._write(name, partial(self.client.devices.update, name, own or None, labels=labels or None))
@@ -170,7 +176,8 @@ class SiteUsers:
         """Makes a write that an earlier attempt of unknown outcome cannot overtake."""
         while True:
             with suppress(holdfast.ConditionFailedError):
-                await answer_of(partial(write, if_version=await self._version(name)))
+                version = await self._version(name)
+                await answer_of(partial(write, if_version=version), may_be_full=self._may_be_full)
                 return
 
     async def _break_schema(self, name: str) -> None:
@@ -195,13 +202,15 @@ class SiteUsers:
         sync = partial(self.client.devices.sync, firmware.name, firmware.point)
         if reported is not None:
             sync = partial(sync, reported, replace=True, sequence=next(self._numbers))
-        changes = await answer_of(sync)
+        changes = await answer_of(sync, may_be_full=self._may_be_full)
         firmware.runs = merge({} if changes.full else firmware.runs, changes.patch)
         firmware.point = changes.point
         self.note("sync", device=firmware.name, reported=reported, runs=firmware.runs)
         return changes
 
-    async def _sync_idly(self, firmware: _Firmware) -> None:
+    async def _report(self, firmware: _Firmware) -> None:
+        """Reports what the firmware runs, and then syncs idly."""
+        await self._sync(firmware, firmware.runs)
         before = await self._version(firmware.name)
         changes = await self._sync(firmware, None)
         versions = [before, await self._version(firmware.name)]

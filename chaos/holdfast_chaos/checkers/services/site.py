@@ -1,7 +1,7 @@
 """A site's devices: they run what their operator has set, and the cluster says only true things of them.
 
 The checker replays the operator's acknowledged changes in its own books, and compares each answer with them.
-The operator does one thing at a time, so every answer has one right value. Rules:
+No call races with one that could change its answer, so that has one right value. Rules:
 - *wrong settings*: after a sync, the firmware does not run its own values over its groups' defaults;
 - *wrong document*: a document is missing, or has other settings, labels or reports than the books;
 - *wrong query*: a list or a count by a label or an indexed path has other devices than the books;
