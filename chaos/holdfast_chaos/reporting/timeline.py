@@ -7,13 +7,14 @@ group.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from holdfast_chaos.checkers.availability import Fault, faults_of
 from holdfast_chaos.checkers.latency import is_answered
 from holdfast_chaos.history.operation import Operation
-from holdfast_chaos.history.record import Event
+from holdfast_chaos.history.record import LOAD_END, Event
 
 BINS_MAX: Final = 300
 BIN_S_MIN: Final = 0.25
@@ -54,9 +55,11 @@ class Timeline(NamedTuple):
 
 
 def timeline_of(operations: Sequence[Operation], notes: Sequence[Event]) -> Timeline:
-    """Builds the timeline of a whole record."""
+    """Builds the timeline of a record. It leaves out the checks after the last operation."""
     times = [operation.start_ns for operation in operations]
     times += [operation.reply.time_ns for operation in operations if operation.reply is not None]
+    load_end_ns = next((note.time_ns for note in notes if note.f == LOAD_END), math.inf)
+    notes = [note for note in notes if note.time_ns <= load_end_ns]
     times += [note.time_ns for note in notes]
     seconds = max(times, default=0) / 1e9
     bin_s = max(BIN_S_MIN, seconds / BINS_MAX)

@@ -39,4 +39,4 @@ def time_spent(record: Record) -> str:
     load = f"The load ran for {load_s:.0f} s"
     if load_s >= requested_s + 1:
         load += f", longer than --time {requested_s:g}, because {WHY_LONGER}"
-    return f"{load}. Final reads and health checks took {record.events[-1].time_ns / 1e9 - load_s:.0f} s."
+    return f"{load}. Final reads and checks took {record.events[-1].time_ns / 1e9 - load_s:.0f} s."

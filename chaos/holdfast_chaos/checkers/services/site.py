@@ -16,8 +16,8 @@ No call races with one that could change its answer, so that has one right value
 
 The run is VOID unless all of `NEEDED` has happened.
 
-In the record: notes `site`, `{"step": name, ...}`. Each step is a method of `_Books`, and the other fields are
-its arguments. Settings are flat.
+In the record: notes `site`, `{"step": name, ...}`. Each step is a method of `_Books`, and the other fields
+are its arguments. Settings are flat.
 """
 
 from __future__ import annotations
@@ -82,7 +82,8 @@ class _Books:
         self._backup = self._groups, self._documents
 
     def _settings(self, device: str) -> Values:
-        document, settings = self._documents[device], {}
+        document = self._documents[device]
+        settings: Values = {}
         for group in sorted(self._groups, key=lambda group: group["priority"]):
             if group["labels"].items() <= document.labels.items():
                 settings |= group["values"]
@@ -146,9 +147,9 @@ class _Books:
     def idle_sync(self, device: str, patch: Values | None, versions: list[int]) -> Iterator[tuple[str, str]]:
         self.stats["idle_syncs"] += 1
         if patch is not None:
-            yield "busy idle sync", f"it had missed nothing, but got {patch}"
+            yield "busy idle sync", f"{device} had missed nothing, but got {patch}"
         if versions[0] != versions[1]:
-            yield "busy idle sync", f"its version went from {versions[0]} to {versions[1]}"
+            yield "busy idle sync", f"the version of {device} went from {versions[0]} to {versions[1]}"
 
     # ---- what the cluster says ----
 

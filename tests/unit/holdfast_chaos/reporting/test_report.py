@@ -148,4 +148,4 @@ def test_a_load_that_exceeds_its_time_is_explained(asked_s, said):
     text = drawn(script, settings={"seconds": asked_s})
 
     assert f"The load ran for {said}" in text
-    assert "Final reads and health checks took 2 s." in text
+    assert "Final reads and checks took 2 s." in text

@@ -54,3 +54,9 @@ def test_an_unmet_condition_is_not_drawn_as_a_failure():
     (only,) = timeline_of(script.operations, ()).bins
 
     assert (only.answered, only.failed_or_unknown) == (4.0, 0.0)
+
+
+def test_the_checks_after_the_load_do_not_look_like_an_outage():
+    script = Script().put("a", at=(0, 1000)).note("load-end", at=2000).note("end", at=60_000)
+
+    assert timeline_of(script.operations, script.notes).seconds == 2
