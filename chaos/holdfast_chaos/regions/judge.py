@@ -49,6 +49,7 @@ class Observed:
         differences: The differences between copies that must be equal, by the name of the comparison.
         wrong_devices: The syncs after which a device differed from its document.
         failures: The steps of the run that failed.
+        late_commands: The commands that succeeded only with a longer timeout.
     """
 
     writes: dict[str, list[Write]] = field(default_factory=lambda: defaultdict(list))
@@ -64,6 +65,7 @@ class Observed:
     wrong_devices: list[str] = field(default_factory=list)
     counts: Counter[str] = field(default_factory=Counter)
     failures: list[str] = field(default_factory=list)
+    late_commands: list[str] = field(default_factory=list)
 
     def compare(self, name: str, one: Mapping[str, object], other: Mapping[str, object]) -> int:
         """Records how two copies of the data differ, and returns the number of differing keys."""
@@ -128,7 +130,8 @@ def judge(seen: Observed, limits: Limits) -> CheckResult:
     if stats.get("gap_ms", 0) < -limits.gap_ms:
         message = f"the mirror is said to be complete until {-stats['gap_ms']:g} ms after the failure"
         violations.append(Finding("gap", message))
-    late = _of_times(stats, limits)
+    late = list(_of_times(stats, limits))
+    late += [Finding("slow", f"`holdfast {text}` needed a longer timeout") for text in seen.late_commands]
     return conclude("regions", violations=violations, missing=missing, late=late, stats=stats | seen.counts)
 
 

@@ -30,6 +30,7 @@ from holdfast_chaos.regions import books
 from holdfast_chaos.regions.judge import Observed, percentile
 from holdfast_chaos.regions.region import HOSTS, Distance, Region, distance
 from holdfast_chaos.regions.users import DEVICES, Users
+from holdfast_chaos.verdict import STUCK_S
 from holdfast_chaos.workloads.tasks import cancel, now_ms
 
 NAMESPACE: Final = "shop"
@@ -110,6 +111,20 @@ class _Operator:
         return await self._stack.enter_async_context(await region.connect(NAMESPACE))
 
     async def _command(self, region: Region, text: str, *, is_shown: bool = True) -> str:
+        """Runs a command that must succeed, and returns its standard output.
+
+        If the command runs out of time and has had no effect, it gets more time, and the run is slow.
+        """
+        try:
+            return await self._command_once(region, text, is_shown=is_shown)
+        except CommandFailedError as error:
+            if "ended with 3: " not in str(error) or "Error: DEADLINE" not in str(error):
+                raise
+        output = await self._command_once(region, f"{text} --timeout {STUCK_S:g}s", is_shown=is_shown)
+        self._seen.late_commands.append(text)
+        return output
+
+    async def _command_once(self, region: Region, text: str, *, is_shown: bool = True) -> str:
         """Runs a command on the host of a region; returns its standard output."""
         words = ["--context", region.name, *shlex.split(text)]
         if is_shown:
@@ -123,8 +138,9 @@ class _Operator:
         return ended.stdout
 
     async def _command_in(self, region: str, text: str, fails: bool) -> None:
+        command = self._command_once if fails else self._command
         try:
-            await self._command(self._named[region], text)
+            await command(self._named[region], text)
         except CommandFailedError as error:
             if not fails:
                 raise

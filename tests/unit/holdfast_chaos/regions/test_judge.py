@@ -51,6 +51,7 @@ def test_a_write_arrives_with_itself_or_a_later_one():
         ({"arrivals": {**GOOD.arrivals, B: [Arrival("3", 900)]}}, "lag"),
         ({"arrivals": {A: GOOD.arrivals[A]}}, "lag"),
         ({"promotion_s": 31}, "slow"),
+        ({"late_commands": ["mirror create shop"]}, "slow"),
         ({"complete_until_ms": 2900}, "gap"),
         ({"complete_until_ms": 4950}, "missing"),
         ({"promoted": {A: "1"}, "returned": None}, "missing"),
