@@ -17,7 +17,7 @@ import random
 import shutil
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol
@@ -42,7 +42,7 @@ from holdfast_chaos.nemesis.registry import (
 )
 from holdfast_chaos.plan import keyspace, schedule, workload_generators
 from holdfast_chaos.record_check import Budget, check_record
-from holdfast_chaos.verdict import CheckResult, Verdict, as_json, overall
+from holdfast_chaos.verdict import STUCK_S, CheckResult, Verdict, as_json, overall
 from holdfast_chaos.workloads import label_operator, unary_calls
 from holdfast_chaos.workloads.cache_users import CacheUsers
 from holdfast_chaos.workloads.client import TIMEOUT_S, Connect
@@ -51,6 +51,7 @@ from holdfast_chaos.workloads.fleet_users import FleetUsers
 from holdfast_chaos.workloads.label_operator import LabelOperator
 from holdfast_chaos.workloads.recorder import Recorder
 from holdfast_chaos.workloads.replica_monitor import ReplicaMonitor
+from holdfast_chaos.workloads.site import Site, create_namespace
 from holdfast_chaos.workloads.timed_users import TimedUsers
 from holdfast_chaos.workloads.watchers import PREFIX, Watcher, record_changes
 
@@ -85,8 +86,8 @@ class RunOptions(NamedTuple):
         seconds: The planned length of the load, including the fault-free start and end.
         rate: The requests per second of all clients together.
         hands: The number of operations that each client may have in flight (`--in-flight`).
-        rate_min: The minimum number of answered operations per second, during faults and overall. A run with
-            fewer is VOID.
+        rate_min: The minimum number of answered operations per second, during faults. A run with fewer is
+            SLOW.
         interval: The average number of seconds between the starts of two faults.
         side_by_side: The number of faults that may be active at once.
         rest: The minimum number of quiet seconds before a fault that overlaps no earlier one.
@@ -238,12 +239,15 @@ async def run(options: RunOptions, folder: Path, say: Callable[[str], None] = la
             await cluster.admin.use_leases()
         if options.workload in ("fleet", "ttl"):
             await cluster.admin.stop_eviction()
+        if _has_site(options):
+            await create_namespace(cluster)
         say(f"{options.nodes} nodes are ready; the load begins")
         with RecordFile(path, header) as file:
             recorder = Recorder(file)
             try:
                 parts = _parts_of(options, cluster, recorder)
-                await Run(options, cluster, recorder, plan, parts, say).execute()
+                async with parts.site.opened() if parts.site else nullcontext():
+                    await Run(options, cluster, recorder, plan, parts, say).execute()
             except Exception as error:  # noqa: BLE001 - the record so far is checked all the same
                 recorder.note("broken-off", {"text": f"{type(error).__name__}: {error}"})
                 say(f"the run was cut off by an error: {error!r}")
@@ -268,6 +272,11 @@ class Parts(NamedTuple):
     users: Users | None
     labels_every_s: float = label_operator.EVERY_S
     watchers: int = WATCHERS
+    site: Site | None = None
+
+
+def _has_site(options: RunOptions) -> bool:
+    return options.workload == "fleet" and not options.release  # groups need a finalized upgrade
 
 
 def _parts_of(options: RunOptions, cluster: Cluster, recorder: Recorder) -> Parts:
@@ -277,6 +286,7 @@ def _parts_of(options: RunOptions, cluster: Cluster, recorder: Recorder) -> Part
         connect=unary_calls.connect if options.unary else holdfast.connect,
         monitor=ReplicaMonitor(cluster, recorder),
         users=users and users(cluster.endpoints, recorder, random.Random(f"{options.seed} users")),
+        site=Site(cluster, recorder, random.Random(f"{options.seed} site")) if _has_site(options) else None,
     )
 
 
@@ -325,6 +335,7 @@ class Run:
             parts.labels_every_s,
         )
         self._users = parts.users
+        self._site = parts.site
         self._watchers = parts.watchers
         self._is_over = False
 
@@ -355,6 +366,8 @@ class Run:
             await self._replica_monitor.record_logs()
             if client is not None:
                 await self._record_changes(client, beginning)
+            if self._site is not None:
+                await self._site.conclude(self._say)
             self._recorder.note("end")
         finally:
             await self._client_pool.close()
@@ -416,6 +429,8 @@ class Run:
             ):
                 group.create_task(self._faults())
                 clients = group.create_task(self._client_pool.run(lambda: self._is_over))
+                if self._site is not None:
+                    group.create_task(self._site.run(lambda: self._is_over))
                 if self._users is not None:
                     users = group.create_task(self._users.run())
                     clients.add_done_callback(lambda _: users.cancel())
@@ -429,13 +444,22 @@ class Run:
 
     def _over_s(self) -> float:
         for_faults = sum(OVER_S if fault.name in MAINTENANCE else OVER_A_FAULT_S for fault in self._plan)
-        return max(OVER_S, self._options.seconds, for_faults)
+        return max(OVER_S, self._options.seconds, for_faults) + self._stuck_s()
+
+    def _stuck_s(self) -> float:
+        return max(STUCK_S, self._options.recovery_ms / 1000) + QUIET_S
 
     async def _faults(self) -> None:
         await self._fault_runner.run(self._plan)
         for error in self._fault_runner.errors:
             self._say(f"a fault failed: {error}")
-        await asyncio.sleep(max(QUIET_S, self._options.seconds - self._recorder.now_s))
+        healed_s = self._recorder.now_s
+        await asyncio.sleep(max(QUIET_S, self._options.seconds - healed_s))
+        # Only a load that goes on can tell a cluster that recovers late from one that never does.
+        while self._plan and self._recorder.written_s < healed_s:
+            if self._recorder.now_s > healed_s + self._stuck_s():
+                break
+            await asyncio.sleep(1.0)
         self._is_over = True
 
     async def _healed(self) -> None:

@@ -11,9 +11,10 @@ from holdfast_chaos.verdict import Verdict
 
 MEANINGS: Final = {
     Verdict.VALID: "No rule was broken, and enough happened for the run to count.",
-    Verdict.INVALID: "A rule was broken; the findings show where.",
+    Verdict.INVALID: "A promise was broken; the findings show where.",
     Verdict.UNKNOWN: "A checker could not finish, so this run is not a pass.",
     Verdict.VOID: "Too little happened to prove anything, so this run is not a pass.",
+    Verdict.SLOW: "Every promise was kept, but a time or a rate was missed. The machine may be slow or busy.",
 }
 WHY_LONGER: Final = (
     "every planned fault runs: each waits until the previous one is healed and --rest has passed,"
@@ -38,4 +39,4 @@ def time_spent(record: Record) -> str:
     load = f"The load ran for {load_s:.0f} s"
     if load_s >= requested_s + 1:
         load += f", longer than --time {requested_s:g}, because {WHY_LONGER}"
-    return f"{load}. Final reads and health checks took {record.events[-1].time_ns / 1e9 - load_s:.0f} s."
+    return f"{load}. Final reads and checks took {record.events[-1].time_ns / 1e9 - load_s:.0f} s."
