@@ -125,7 +125,16 @@ class Region(Cluster):
 
     def _node_specs(self, count: int) -> tuple[NodeSpec, ...]:
         return tuple(
-            NodeSpec(n + 1, self.home / f"node-{n + 1}", PORT + n, PORT + n, HTTP_PORT + n, *[self._ip] * 3)
+            NodeSpec(
+                number=n + 1,
+                folder=self.home / f"node-{n + 1}",
+                proxy=PORT + n,
+                port=PORT + n,
+                http=HTTP_PORT + n,
+                host=self._ip,
+                public_host=self._ip,
+                listen_host=self._ip,
+            )
             for n in range(count)
         )
 
