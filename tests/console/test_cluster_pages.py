@@ -193,7 +193,7 @@ def test_pages_show_leadership_moving_away_from_a_killed_node(page, cluster):
     expect(page.locator(".map-lane.down")).to_contain_text(f"Node {victim}")
     check_accessibility(page)
     cluster.nodes[third].kill()
-    expect(cells(page, "Shards", "Leader").first).to_have_text("None")
+    expect(cells(page, "Shards", "Leader").first).to_have_text("None known")
     page.goto(cluster.url("plans", node=viewer))
     expect(page.get_by_text("No plan is known to be running")).to_be_visible()
     cluster.start()
@@ -201,7 +201,10 @@ def test_pages_show_leadership_moving_away_from_a_killed_node(page, cluster):
 
 
 def test_a_thousand_shards_are_all_drawn_and_one_in_trouble_is_found(page, cluster):
-    """With 50 nodes and 500 namespaces. The order that the user has chosen survives the next answer."""
+    """With 50 nodes and 500 namespaces. The order that the user has chosen survives the next answer.
+
+    The overview says which of its lists are shortened.
+    """
     status = generated_status(shards=1000, nodes=50, namespaces=500)
     answer_with(page, status)
     page.goto(cluster.url("shards"))
@@ -223,6 +226,21 @@ def test_a_thousand_shards_are_all_drawn_and_one_in_trouble_is_found(page, clust
     expect(cells(page, "Namespaces", "Shards")).to_have_text(["2"])
     page.goto(cluster.url("nodes"))
     expect(cells(page, "Nodes", "Node")).to_have_count(50)
+
+    status.nodes[49].state, status.nodes[49].problem = "STATE_DOWN", "is down or cut off"
+    for size, space in enumerate(status.namespaces):
+        space.namespace.bytes = size
+    for space in status.namespaces[:4]:
+        space.namespace.eviction, space.namespace.keys = "EVICTION_NOEVICT", 10**7
+    answer_with(page, status)
+    page.goto(cluster.url("overview"))
+    expect(page.get_by_text("5 of 50", exact=True)).to_be_visible()
+    expect(page.locator(".node-line a")).to_have_text([f"Node {node}" for node in (50, 1, 2, 3, 4)])
+    expect(page.get_by_text("The 5 largest of 500.")).to_be_visible()
+    largest = [f"space-{number}" for number in range(495, 500)]
+    expect(cells(page, "The largest namespaces", "Namespace")).to_have_text(largest)
+    expect(page.get_by_text("In the 3 largest of 4 namespaces that never evict")).to_be_visible()
+    expect(page.get_by_text("That can read the whole fleet")).to_have_count(3)
 
 
 def test_what_is_not_known_is_not_shown_as_zero(page, cluster):
@@ -255,7 +273,7 @@ def test_what_is_not_known_is_not_shown_as_zero(page, cluster):
         expect(cells(page, table, "Hit ratio")).to_have_text([UNKNOWN, UNKNOWN])
     page.goto(cluster.url("nodes"))
     expect(cells(page, "Nodes", "State").nth(1)).to_have_text("Disk fault")
-    expect(page.get_by_text("1 down, 1 with a full or faulty disk")).to_be_visible()
+    expect(page.get_by_text("1 unreachable, 1 with a full or faulty disk")).to_be_visible()
     for column in ("Load", "Leaders", "Data"):
         expect(cells(page, "Nodes", column).first).to_have_text(UNKNOWN)
     status.placement_problem, partial.state = "", "STATE_DEGRADED"

@@ -103,6 +103,10 @@ def test_a_lost_majority_is_reported_until_it_returns(page, cluster):
     page.goto(cluster.url("nodes?id=2"))
     expect(page.locator(".command")).to_contain_text(["node show 2"])
     expect(page.locator(".command")).to_have_count(1)
+    page.goto(cluster.url("shards?id=2"))
+    expect(page.locator(".command")).to_have_text([re.compile("shard show 2")])
+    page.goto(cluster.url("users"))
+    expect(page.locator(".notice", has_text="Access control is off")).not_to_contain_text("auth enable")
     page.goto(cluster.url("namespaces?name=fleet"))
     expect(page.get_by_text("Not listed: 6 more findings of the cluster")).to_be_visible()
     page.get_by_role("link", name="What to do").click()
@@ -110,6 +114,8 @@ def test_a_lost_majority_is_reported_until_it_returns(page, cluster):
     expect(health(page)).to_have_text("Healthy")
     expect(page.locator(".ring")).to_be_visible()
     expect(page.locator(".old")).to_have_count(0)
+    page.goto(cluster.url("users"))
+    expect(page.get_by_text("auth enable")).to_be_visible()
 
 
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["dead", "frozen"])

@@ -31,6 +31,8 @@ def test_a_node_behind_a_partition_speaks_only_for_itself(page, tmp_path):
             "Through node 1, clients can only read possibly old data at the level ANY or SESSION."
         )
         expect(first_words(page)).to_contain_text("if the nodes that it cannot reach are running, they may")
+        expect(page.locator(".node-line .badge")).to_have_text(["Up", "Unreachable", "Unreachable"])
+        expect(page.locator(".findings")).to_contain_text(f"({cluster.address(2)}) is down or cut off")
         page.get_by_role("link", name="Namespaces", exact=True).click()
         expect(page.get_by_text("Namespaces and their settings may be outdated")).to_be_visible()
         expect(page.locator('td[data-label="Keys"]')).to_have_text("\N{EN DASH}")
@@ -38,8 +40,10 @@ def test_a_node_behind_a_partition_speaks_only_for_itself(page, tmp_path):
         expect(page.get_by_text(re.compile("^≥ 0 · no limit"))).to_be_visible()  # the watches
         page.get_by_role("link", name="Events", exact=True).click()
         expect(page.get_by_text("Events that only these nodes have seen are not known")).to_be_visible()
+        expect(page.get_by_text("Node 2 is down or cut off")).to_be_visible()
         page.get_by_role("link", name="Slow operations").click()
         expect(page.get_by_text("The operations of 2 nodes are missing")).to_be_visible()
+        expect(page.get_by_text("it is down or cut off")).to_have_count(2)
 
         page.goto(cluster.url(node=2))
         expect(first_words(page)).to_contain_text(

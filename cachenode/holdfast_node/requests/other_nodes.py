@@ -32,7 +32,7 @@ class NodeReply(NamedTuple):
 
     def why_missing(self) -> str:
         """Returns why the node gave no response."""
-        return "it is down" if self.problem is None else self.problem.message
+        return "it is down or cut off" if self.problem is None else self.problem.message
 
 
 def ask_nodes(

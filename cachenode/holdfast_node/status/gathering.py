@@ -116,7 +116,7 @@ class Gathered(NamedTuple):
 def why_silent(error: HoldfastError | None) -> str:
     """Explains the error of a `NodeReply`, as the end of a sentence about the node."""
     if error is None:
-        return "is down"
+        return "is down or cut off"
     if error.reason is Reason.DEADLINE:
         return f"did not answer within {ANSWER_S:g} s"
     is_closed = error.reason is Reason.STOPPED

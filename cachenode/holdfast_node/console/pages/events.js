@@ -123,7 +123,7 @@ async function loadRecent(node, signal) {
 export function RecentEvents({ node }) {
   const query = usePoll((signal) => loadRecent(node, signal), [node], { everyMs: 2 * POLL_MS });
   const missing = query.data?.missingNodes?.map((each) => (each.node ? `node ${each.node}` : "a node")).join(", ");
-  return html`<${Card} title="Recent events" description=${missing && `Without what only ${missing} has seen`} flush
+  return html`<${Card} title="Recent events" description=${missing && `Not from ${missing}`} flush
     actions=${html`<a href=${href("events", { node })}>All events</a>`}>
     <${Loaded} query=${query}>${(answer) => html`<${Events} label="Recent events" answer=${answer} />`}<//>
   <//>`;

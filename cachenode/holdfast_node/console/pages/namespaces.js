@@ -66,7 +66,7 @@ function list(status, filter) {
     : html`<${Empty} icon="lock" title="You have no permission on any namespace" />`;
   return html`
     <${PlacementProblem} status=${status} what="Namespaces and their settings" isLocalCopy />
-    ${rows.some((row) => row.rates?.isPartial) && html`<${Notice} tone="warn">A node has reported no statistics, so the rates are incomplete.<//>`}
+    ${rows.some((row) => row.rates?.isPartial) && html`<${Notice} tone="warn">Not all nodes have reported statistics, so the rates are incomplete.<//>`}
     ${rates && !filter && html`<${Summary} namespaces=${namespaces} total=${rates} />`}
     <${Card} flush><${Table} label="Namespaces" columns=${COLUMNS} rows=${rows} rowKey=${nameOf} empty=${empty} /><//>
     ${rates && !filter && jobsRemark(rows) && html`<p class="muted small">${jobsRemark(rows)}</p>`}

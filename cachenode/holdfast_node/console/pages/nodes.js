@@ -116,7 +116,7 @@ function hostStateOf({ nodes }, status) {
     );
   };
   const badges = [
-    count("bad", "down", (node) => !isUp(node)),
+    count("bad", "unreachable", (node) => !isUp(node)),
     count("bad", "with a bad disk", hasBadDisk),
     count("warn", "draining", (node) => node.draining),
     count("info", "cordoned", (node) => isCordoned(node, status)),
@@ -154,7 +154,7 @@ function Summary({ status }) {
       hint=${busiest && `Node ${busiest.id}`} />
     <${Stat} label="Least free disk" value=${format.bytes(tightest?.diskFreeBytes ?? null)}
       hint=${tightest && `Node ${tightest.id}`} />
-    <${Stat} label="Placement leader" value=${leader ? `Node ${leader}` : "None"} tone=${!leader && "bad"}
+    <${Stat} label="Placement leader" value=${leader ? `Node ${leader}` : "None known"} tone=${!leader && "bad"}
       hint=${leader ? "Runs the planner" : "The planner waits for one"} />
   <//>`;
 }

@@ -58,7 +58,7 @@ function Summary({ shards }) {
     <${Stat} label="Healthy" value="${format.count(shards.filter(isHealthy).length)} of ${format.count(shards.length)}"
       hint="With all their replicas" />
     ${count("Degraded", "STATE_DEGRADED", "With fewer replicas")}
-    ${count("Unavailable", "STATE_UNAVAILABLE", "Without a leader")}
+    ${count("Unavailable", "STATE_UNAVAILABLE", "Without a known leader")}
     <${Stat} label="Size" value=${total("bytes", format.bytes)} hint="Keys: ${total("keys", format.count)}" />
   <//>`;
 }
@@ -172,10 +172,12 @@ function Successors({ status, id }) {
 
 function OneShard({ status, shard, id }) {
   if (!shard) return isNumber(id) ? html`<${Successors} status=${status} id=${id} />` : html`<${NoSuchShard} />`;
+  // A change needs the placement group, and a leader of the shard.
+  const canChange = !status.placementProblem && Boolean(shard.leader);
   const commands = [
     ["Show it with its replicas", `shard show ${shard.group}`],
-    ["Let another replica lead", `shard transfer-leader ${shard.group}`],
-    shard.namespace && ["Split it into halves", `shard split ${shard.group} --middle`],
+    canChange && ["Let another replica lead", `shard transfer-leader ${shard.group}`],
+    canChange && shard.namespace && ["Split it into halves", `shard split ${shard.group} --middle`],
   ];
   const concerns = ({ group, node }) => (group ? group === shard.group : isOn(shard, node));
   return html`

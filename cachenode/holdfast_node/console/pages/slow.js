@@ -162,7 +162,7 @@ function Operations({ answer }) {
   const { operations, thresholdMs, silentNodes, omitted } = answer;
   const rows = useRows(operations);
   const none = thresholdMs
-    ? html`<${Nothing} icon="slow" title="No slow operations${silentNodes ? " on the other nodes" : ""}">None has taken ${format.duration(thresholdMs)} or longer.<//>`
+    ? html`<${Nothing} icon="slow" title="No slow operations${silentNodes ? " on the nodes that answered" : ""}">None has taken ${format.duration(thresholdMs)} or longer.<//>`
     : html`<${Nothing} icon="slow" title="This node keeps no slow operations">Its setting <code>slow_ms</code> is 0.<//>`;
   const list = () => html`
     <${Total} answer=${answer} open=${open} />

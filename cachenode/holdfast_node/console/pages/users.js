@@ -22,6 +22,7 @@ import {
   useNow,
   useSession,
   useState,
+  useStatus,
 } from "../kit.js";
 import { administers } from "./fleet/rights.js";
 
@@ -92,12 +93,12 @@ const mentions = (row, sought) =>
     field?.toLowerCase().includes(sought),
   );
 
-function Listing({ view: { name, label, columns, command } }) {
+function Listing({ view: { name, label, columns, command }, canChange }) {
   const query = useCall(`Access/List${label}`, {}, { everyMs: ACCESS_MS });
   const [filter, setFilter] = useState("");
   const table = ({ [name]: all = [] }) => {
     if (all.length === 0) {
-      return html`<${Empty} icon="users" title="No ${name}">${command && html`<${Command} words=${command} />`}<//>`;
+      return html`<${Empty} icon="users" title="No ${name}">${canChange && command && html`<${Command} words=${command} />`}<//>`;
     }
     const rows = all.filter((row) => mentions(row, filter.trim().toLowerCase()));
     return html`
@@ -113,12 +114,15 @@ function Listing({ view: { name, label, columns, command } }) {
 
 export function UsersPage({ params }) {
   const { identity } = useSession();
+  const status = useStatus().data;
   if (!identity) return html`<${Page} title="Users"><${Loading} /><//>`;
   if (!administers(identity, "*")) {
     return html`<${Page} title="Users" description="Only administrators see the other users.">
       <${Card} title="Your permissions" description=${text(identity.user)}>${rightsOf(identity)}<//>
     <//>`;
   }
+  // Every change of permissions needs the placement group.
+  const canChange = Boolean(status) && !status.placementProblem;
   const view = VIEWS.find((each) => each.name === params.view) ?? VIEWS[0];
   const tabs = VIEWS.map(({ name, label }) => ({
     label,
@@ -129,10 +133,10 @@ export function UsersPage({ params }) {
     ${
       !identity.enabled &&
       html`<${Notice} tone="warn" title="Access control is off">
-        Anyone who can reach a node may do everything. <code>holdfast auth enable</code> turns it on.
+        Anyone who can reach a node may do everything. ${canChange && html`<code>holdfast auth enable</code> turns it on.`}
       <//>`
     }
     <${Tabs} label="Users, roles and tokens" items=${tabs} />
-    <${Listing} key=${view.name} view=${view} />
+    <${Listing} key=${view.name} view=${view} canChange=${canChange} />
   <//>`;
 }

@@ -87,7 +87,7 @@ def node_problems(overview: Overview) -> Iterable[Problem]:
         name, why = f"node {node.id} ({node.address})", overview.unanswered.get(node.id)
         is_down = node_state(node) != "up" and not node.expected
         if is_down and why:
-            yield Problem("node-down", f"{name} is down{_closed_port(node)}", node.id)
+            yield Problem("node-down", f"{name} is down{_other_cause(node)}", node.id)
         elif is_down:
             yield Problem(
                 "node-cut-off", f"{name} answers, but another node has no connection to it", node.id
@@ -99,13 +99,13 @@ def node_problems(overview: Overview) -> Iterable[Problem]:
             yield Problem("clock", text, node.id)
 
 
-def _closed_port(node: Node) -> str:
-    """Returns a hint about the peer port if the node may be behind a firewall, or else "".
+def _other_cause(node: Node) -> str:
+    """Returns what else may keep a node from answering, since nobody can tell that it is down.
 
-    That is suspected if the node has joined, but has not introduced itself since.
+    A firewall before the peer port is suspected if the node has joined, but has not introduced itself since.
     """
     if node.version or node.replaced or not node.incarnation or node.heard_ms_ago:
-        return ""
+        return " or cut off"
     return f", or the other nodes cannot connect to {peer_address(node.address, node.peer_port)}"
 
 

@@ -65,4 +65,4 @@ def test_an_unconnected_node_that_is_tried_is_down_only_if_it_fails():
 def test_a_missing_answer_is_explained():
     reasons = [NodeReply(2, problem=each).why_missing() for each in (None, LATE)]
 
-    assert reasons == ["it is down", "no answer in time"]
+    assert reasons == ["it is down or cut off", "no answer in time"]

@@ -256,7 +256,7 @@ function Figures({ row, points }) {
   const chart = (each) =>
     html`<${Card} title=${each.label} description=${points.isPartial && "Earlier statistics are not from all nodes"}><${Chart} ...${each} points=${points} height=${150} /><//>`;
   return html`
-    ${row.rates.isPartial && html`<${Notice} tone="warn">A node has reported no statistics. Rates, hit ratio and latency cover only the other nodes.<//>`}
+    ${row.rates.isPartial && html`<${Notice} tone="warn">Rates, hit ratio and latency cover only the nodes that have reported statistics.<//>`}
     <${RateStats} row=${row}>
       <${Stat} label="Size" value=${sizeText(row, "bytes", format.bytes)} hint="Keys: ${sizeText(row, "keys", format.count)}" />
       ${isCopy(row) && html`<${Stat} label="Mirror's age" value=${format.duration(ageMsOf(row))} hint="Behind its source" />`}

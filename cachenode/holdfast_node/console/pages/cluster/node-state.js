@@ -16,16 +16,19 @@ export const hasBadDisk = (node) => node.disk === "fault" || node.disk === "full
 
 /** What a count of the nodes that are up must not hide. Empty: nothing. */
 export function troubleOf(nodes) {
-  const [down, disks] = [nodes.filter((node) => !isUp(node)).length, nodes.filter(hasBadDisk).length];
-  return [down && `${down} down`, disks && `${disks} with a full or faulty disk`].filter(Boolean).join(", ");
+  const [lost, disks] = [nodes.filter((node) => !isUp(node)).length, nodes.filter(hasBadDisk).length];
+  return [lost && `${lost} unreachable`, disks && `${disks} with a full or faulty disk`].filter(Boolean).join(", ");
 }
 
-/** The gravest first. "Up" is there only if there is nothing else to say. */
+/**
+ * The gravest first. "Up" is there only if there is nothing else to say. No node is called down, because one beyond a
+ * partition looks the same.
+ */
 export function badgesOf(node, status) {
   const badge = (tone, text) => html`<${Badge} tone=${tone}>${text}<//>`;
   if (node.expected) return [badge("neutral", "Not started")];
   const badges = [
-    !isUp(node) && badge("bad", node.problem ? "Down" : "Cut off"),
+    !isUp(node) && badge("bad", node.problem ? "Unreachable" : "Cut off"),
     hasBadDisk(node) && badge("bad", `Disk ${node.disk}`),
     node.memoryFull && badge("bad", "Memory full"),
     node.disk === "low" && badge("warn", "Disk low"),

@@ -118,7 +118,7 @@ function Strip({ shards, nodes, layout }) {
   const lane = (id) => {
     const isDown = nodes?.some((node) => node.id === id && !isUp(node));
     return html`<div class=${classes("map-lane", isDown && "down")}>
-      ${nodes ? nodeLink(id) : `Node ${id}`}${isDown && html`<span>down</span>`}
+      ${nodes ? nodeLink(id) : `Node ${id}`}${isDown && html`<span>unreachable</span>`}
     </div>`;
   };
   const rows = {

@@ -14,7 +14,7 @@ function lagCell(lag, { replicas }) {
 }
 
 export function leaderOf({ leader, hasNewLeader, move }) {
-  if (!leader) return html`<span class="toned tone-bad">None</span>`;
+  if (!leader) return html`<span class="toned tone-bad">None known</span>`;
   return html`${nodeLink(leader)}${hasNewLeader && html` <span class="was-leader">was ${move.from}</span>`}`;
 }
 

@@ -221,7 +221,7 @@ def test_a_shard_whose_majority_does_not_answer_has_no_known_leader():
     nodes = [node(1, "down"), node(2, "down"), node(3)]
     found = list(problems_of(nodes, [alone], unanswered={1: "is gone", 2: "is gone"}))
 
-    assert found[:2] == ["node 1 (h:1) is down", "node 2 (h:2) is down"]
+    assert found[:2] == ["node 1 (h:1) is down or cut off", "node 2 (h:2) is down or cut off"]
     assert "has no known leader: 2 of its 3 replicas do not answer (nodes 1, 2)" in found[2]
 
 
@@ -238,5 +238,5 @@ def test_a_node_that_has_joined_and_was_never_heard_may_have_a_closed_port():
 
     assert [problem.text for problem in problems.node_problems(found)] == [
         "node 1 (h:7400) is down, or the other nodes cannot connect to h:17400",
-        "node 2 (h:7401) is down",
+        "node 2 (h:7401) is down or cut off",
     ]
