@@ -122,8 +122,9 @@ def best_replica(shard: Shard, replicas: list[NodeReplica]) -> NodeReplica | Non
     return max(own, key=_rank, default=None)
 
 
-def _rank(entry: NodeReplica) -> tuple[bool, int, int]:
-    return entry.role == "leader", entry.status.term, entry.status.applied_index
+def _rank(entry: NodeReplica) -> tuple[bool, int, int, bool]:
+    """Among equal followers, one that still hears its leader knows more."""
+    return entry.role == "leader", entry.status.term, entry.status.applied_index, entry.status.has_quorum
 
 
 def by_group(replicas: Iterable[NodeReplica]) -> dict[int, list[NodeReplica]]:

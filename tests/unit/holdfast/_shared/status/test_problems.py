@@ -225,6 +225,15 @@ def test_a_shard_whose_majority_does_not_answer_has_no_known_leader():
     assert "has no known leader: 2 of its 3 replicas do not answer (nodes 1, 2)" in found[2]
 
 
+def test_a_shard_has_a_leader_while_any_follower_hears_it():
+    """The link between node 1 and the leader is broken, and no write has told the followers apart."""
+    followers = [replica(1, quorum=False), replica(3)]
+    for follower in followers:
+        follower.status.shard.leader = 2
+
+    assert list(problems_of(NODES, followers, unanswered={2: "is silent"})) == ["node 2 (h:2) is silent"]
+
+
 def test_a_node_that_answers_is_not_down():
     """Only the connection between it and the node that reports it is broken."""
     found = list(problems_of([node(1), node(2, "down"), node(3)], HEALTHY))
