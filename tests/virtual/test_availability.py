@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 import holdfast
 import pytest
 from holdfast import Level
-from holdfast.v1 import access_pb2, cache_pb2, cluster_pb2, placement_pb2
+from holdfast.errors import OutOfSpaceError
+from holdfast.v1 import access_pb2, backup_pb2, cache_pb2, cluster_pb2, placement_pb2
 from holdfast.v1.access_pb2_grpc import AccessStub
+from holdfast.v1.backup_pb2_grpc import BackupStub
 from holdfast_chaos.cluster.links import CLIENTS, between
+from holdfast_node import limits
+from holdfast_node.process import shard_bounds
+from holdfast_node.quotas import memory
 
 from tests.virtual.mirrors import pair_in
-from tests.virtual.scenarios import NOTED_S, nodes_of, with_cluster
+from tests.virtual.scenarios import NOTED_S, nodes_of, paused, with_cluster
 from tests.virtual.stubs import error_of
 from tests.virtual.world import until
 
@@ -26,6 +32,7 @@ NO_QUORUM = (
     "unavailable: writes fail, and so do reads at the levels LINEARIZABLE (the default) and BOUNDED. Reads at"
     " ANY work, and at SESSION unless the client has seen newer data."
 )
+ONLY_ANY = "Clients can rely only on reads at the level ANY."
 NO_PLACEMENT = "Changes to namespaces, nodes, shards and permissions fail"
 OWN_VIEW = "This is the view of node 1: if the nodes that it cannot reach are running, they may still serve"
 
@@ -58,8 +65,8 @@ async def working(client) -> set[str]:
     return succeeded
 
 
-async def status_of(cluster, node=1, metadata=()):
-    await asyncio.sleep(SETTLED_S)
+async def status_of(cluster, node=1, metadata=(), after_s=SETTLED_S):
+    await asyncio.sleep(after_s)
     return await cluster.stubs(node).cluster.GetStatus(cluster_pb2.GetStatusRequest(), metadata=metadata)
 
 
@@ -74,9 +81,16 @@ async def changes_fail(cluster, node=1) -> bool:
 
 @with_cluster(splits=["m"], within_s=200)
 async def test_nodes_die_one_after_the_other(cluster):
-    """The last one is restarted in the end."""
+    """First the leader freezes for a while. The last node is restarted in the end."""
     await cluster.lead(2)
     client = await writer_of(cluster)
+    hasty = await cluster.client(timeout_s=0.05)
+    assert await working(hasty) == EVERYTHING
+    with paused(cluster.nodes[2]):
+        status, tried = await asyncio.gather(status_of(cluster, after_s=0), working(hasty))
+    assert status.availability.summary == ONLY_ANY
+    assert "held up by a silent leader" in details_of(status.availability)
+    assert ("ANY" in tried, tried & {"write", "LINEARIZABLE"}) == (True, set())
     assert not (await status_of(cluster)).HasField("availability")
 
     cluster.nodes[3].kill()
@@ -174,7 +188,16 @@ async def test_each_side_of_a_partition_speaks_only_for_itself(cluster):
 
 @pytest.mark.usefixtures("_permissions_without_tls")
 @with_cluster(within_s=200)
-async def test_a_namespace_is_closed_while_permissions_cannot_be_confirmed(cluster):
+async def test_a_namespace_is_closed_by_a_restore_and_while_permissions_cannot_be_confirmed(cluster):
+    client, backup = await writer_of(cluster), BackupStub(cluster.stubs(1).channel)
+    await backup.BeginRestore(backup_pb2.BeginRestoreRequest(id=1, namespaces=["default"]))
+    said = (await status_of(cluster, after_s=NOTED_S)).availability
+    assert (said.summary, await working(client)) == ("Clients can neither read nor write.", set())
+    assert "(in default) is closed by a restore" in details_of(said)
+    await backup.EndRestore(backup_pb2.EndRestoreRequest(id=1, abort=True))
+    assert not (await status_of(cluster, after_s=NOTED_S)).HasField("availability")
+    assert await working(client) == EVERYTHING
+
     access = AccessStub(cluster.stubs(1).channel)
     setting = {"name": "default", "refuse_after_ms": 5000}
     await access.SetNamespaceAccess(access_pb2.SetNamespaceAccessRequest(namespace=setting))
@@ -213,6 +236,27 @@ async def test_disks_are_full(cluster):
 
 
 @pytest.mark.extended
+@with_cluster(1, within_s=200)
+async def test_memory_is_full(cluster, monkeypatch):
+    """A namespace that may evict any key still takes writes."""
+    monkeypatch.setattr(memory, "capacity", lambda _: limits.MIB)
+    monkeypatch.setattr(shard_bounds, "SMALL_SHARDS_SHARE", 0)
+    await cluster.create("cache", replicas=1, eviction="EVICTION_CLOCK")
+    client, cache = await writer_of(cluster), await writer_of(cluster, "cache")
+    with suppress(OutOfSpaceError):
+        for number in range(100):
+            await client.put(f"ballast-{number}", bytes(50_000))
+            await asyncio.sleep(0.5)
+
+    said = (await status_of(cluster)).availability
+    assert said.summary == (
+        "Clients can read and write as usual in 1 of 2 shards, and read but not always write in 1 of 2 shards."
+    )
+    assert "1 of 2 shards (in default) is on a node whose disk or memory is full" in details_of(said)
+    assert (await working(client), await working(cache)) == (EVERYTHING - {"write"}, EVERYTHING)
+
+
+@pytest.mark.extended
 @with_cluster(within_s=200)
 async def test_most_disks_hang(cluster):
     client = await writer_of(cluster)
@@ -222,7 +266,7 @@ async def test_most_disks_hang(cluster):
     await cluster.finds("", kind="disk-fault")
 
     said = (await status_of(cluster)).availability
-    assert said.summary == "Clients can rely only on reads at the level ANY."
+    assert said.summary == ONLY_ANY
     assert "ANY" in await working(client)
 
 
