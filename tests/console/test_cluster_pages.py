@@ -233,6 +233,8 @@ def test_a_thousand_shards_are_all_drawn_and_one_in_trouble_is_found(page, clust
     for space in status.namespaces[:4]:
         space.namespace.eviction, space.namespace.keys = "EVICTION_NOEVICT", 10**7
     answer_with(page, status)
+    rollouts = [{"namespace": "space-0", "name": name} for name in "abc"]
+    page.route("**/*.Rollouts/List", lambda route: route.fulfill(json={"rollouts": rollouts}))
     page.goto(cluster.url("overview"))
     expect(page.get_by_text("5 of 50", exact=True)).to_be_visible()
     expect(page.locator(".node-line a")).to_have_text([f"Node {node}" for node in (50, 1, 2, 3, 4)])
@@ -241,6 +243,7 @@ def test_a_thousand_shards_are_all_drawn_and_one_in_trouble_is_found(page, clust
     expect(cells(page, "The largest namespaces", "Namespace")).to_have_text(largest)
     expect(page.get_by_text("In the 3 largest of 4 namespaces that never evict")).to_be_visible()
     expect(page.get_by_text("That can read the whole fleet")).to_have_count(3)
+    expect(page.get_by_text("The latest 3")).to_be_visible()
 
 
 def test_what_is_not_known_is_not_shown_as_zero(page, cluster):
