@@ -250,7 +250,8 @@ async def test_memory_is_full(cluster, monkeypatch):
 
     said = (await status_of(cluster)).availability
     assert said.summary == (
-        "Clients can read and write as usual in 1 of 2 shards, and read but not always write in 1 of 2 shards."
+        "Clients can read and write as usual in 1 of 2 shards, and read but not always write in 1 of 2"
+        " shards."
     )
     assert "1 of 2 shards (in default) is on a node whose disk or memory is full" in details_of(said)
     assert (await working(client), await working(cache)) == (EVERYTHING - {"write"}, EVERYTHING)
