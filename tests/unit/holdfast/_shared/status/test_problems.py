@@ -221,8 +221,17 @@ def test_a_shard_whose_majority_does_not_answer_has_no_known_leader():
     nodes = [node(1, "down"), node(2, "down"), node(3)]
     found = list(problems_of(nodes, [alone], unanswered={1: "is gone", 2: "is gone"}))
 
-    assert found[:2] == ["node 1 (h:1) is down", "node 2 (h:2) is down"]
+    assert found[:2] == ["node 1 (h:1) is down or cut off", "node 2 (h:2) is down or cut off"]
     assert "has no known leader: 2 of its 3 replicas do not answer (nodes 1, 2)" in found[2]
+
+
+def test_a_shard_has_a_leader_while_any_follower_hears_it():
+    """The link between node 1 and the leader is broken, and no write has told the followers apart."""
+    followers = [replica(1, quorum=False), replica(3)]
+    for follower in followers:
+        follower.status.shard.leader = 2
+
+    assert list(problems_of(NODES, followers, unanswered={2: "is silent"})) == ["node 2 (h:2) is silent"]
 
 
 def test_a_node_that_answers_is_not_down():
@@ -238,5 +247,5 @@ def test_a_node_that_has_joined_and_was_never_heard_may_have_a_closed_port():
 
     assert [problem.text for problem in problems.node_problems(found)] == [
         "node 1 (h:7400) is down, or the other nodes cannot connect to h:17400",
-        "node 2 (h:7401) is down",
+        "node 2 (h:7401) is down or cut off",
     ]
