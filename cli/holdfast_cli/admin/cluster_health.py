@@ -72,7 +72,8 @@ def health(ctx: click.Context, options: Options) -> None:
     problems = [_problem_fields(problem, has_placement=has_placement) for problem in own]
     problems += [finding for finding in further if finding["severity"] == CRITICAL]
     warnings = [finding for finding in further if finding["severity"] != CRITICAL]
-    if availability and (problems or availability.calls_fail) and not options.is_json:
+    calls_fail = availability is not None and availability.calls_fail
+    if availability and (problems or calls_fail) and not options.is_json:
         click.echo(" ".join([availability.summary, *availability.details]))
     warn(options, *overview.warnings)
     if options.is_json:
@@ -88,7 +89,8 @@ def health(ctx: click.Context, options: Options) -> None:
         )
     else:
         if not problems:
-            click.echo(_summary(overview, warnings))
+            verdict = "otherwise healthy" if calls_fail else "healthy"
+            click.echo(f"{verdict}: {_summary(overview, warnings)}")
         _print(problems, are_problems=True)
         # Every command that lists the nodes warns of insecure ones.
         _print([finding for finding in warnings if finding["kind"] != "insecure"], are_problems=False)
@@ -113,7 +115,7 @@ async def _examine(admin: Connection) -> tuple[Overview, GetStatusResponse | Hol
 def _summary(overview: Overview, warnings: list[Fields]) -> str:
     """Returns the summary line for a cluster that has no problems."""
     nodes = count_text(sum(not node.expected for node in overview.nodes), "node")
-    parts = [f"healthy: {nodes} up, {count_text(len(overview.shards), 'shard')} with a leader and a quorum"]
+    parts = [f"{nodes} up, {count_text(len(overview.shards), 'shard')} with a leader and a quorum"]
     if fragile := sum(len(shard.replicas) < REDUNDANT_REPLICAS for shard in overview.shards):
         parts.append(f"{fragile} with too few replicas to survive the loss of a node")
     if count := sum(1 + each["more"] for each in warnings if each["severity"] == WARNING):

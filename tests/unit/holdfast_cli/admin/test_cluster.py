@@ -107,3 +107,18 @@ def test_a_node_with_a_full_disk_is_not_plainly_up():
 
     assert (node["state"], node["disk"]) == ("up", "full")
     assert (check.exit_code, "no space" in check.stderr) == (1, True)
+
+
+class ClosedByRestore(ScriptedAdmin, ClusterServicer):
+    def GetStatus(self, request, context):  # noqa: N802
+        return GetStatusResponse(availability={"summary": "Clients can do nothing.", "calls_fail": True})
+
+
+def test_a_cluster_whose_calls_fail_is_not_plainly_healthy():
+    service = ClosedByRestore()
+    with serving(service) as address:
+        service._nodes = [pb.Node(id=1, address=address, state=UP)]
+        result = Console().run("cluster", "health", "--endpoints", address)
+
+    first, second = result.stdout.splitlines()[:2]
+    assert (first, second.startswith("otherwise healthy: 1 node up")) == ("Clients can do nothing.", True)
