@@ -58,8 +58,16 @@ def test_devices_are_found_by_name_part_and_condition(page, node):
     expect(links).to_have_count(3)
     press(page, "Counts")
     page.get_by_label("Count by").fill("reported/firmware")
-    page.keyboard.press("Enter")
-    expect(row(page, "Counts", '"1.2"')).to_contain_text("33.3%")
+    with held_call(page, "Devices/Count") as first:
+        page.keyboard.press("Enter")
+    with held_call(page, "Devices/Count") as last:  # so few devices fit on one page, which is made the second
+        first[0].fulfill(json={"total": 1, "groups": [{"values": ['"1.2"'], "count": 1}], "next": b64(b"n")})
+    headings = page.get_by_role("table", name="Counts").get_by_role("columnheader")
+    expect(headings).to_have_text(["Value", "Devices so far", "Share"])
+    expect(page.get_by_text("1 device so far")).to_be_visible()
+    last[0].continue_(post_data=first[0].request.post_data)
+    expect(headings).to_have_text(["Value", "Devices", "Share"])
+    expect(row(page, "Counts", '"1.2"')).to_contain_text("50%")
     check_accessibility(page)
 
     page.get_by_label("Condition", exact=True).fill("firmware")
@@ -73,7 +81,7 @@ def test_devices_are_found_by_name_part_and_condition(page, node):
 
 def test_a_label_is_found_as_it_is_shown_and_the_way_back_keeps_the_search(page, node):
     """In either input. A device that has such a name is still found by it."""
-    node.update("north", labels={"site": "oslo"})
+    node.update("north", labels={"site": "oslo", "app.io/größe": "1.10"})
     node.update("site=rome", labels={"site": "rome"})
     links = page.get_by_role("table", name="Devices").get_by_role("link")
     condition = page.get_by_label("Condition", exact=True)
@@ -90,6 +98,14 @@ def test_a_label_is_found_as_it_is_shown_and_the_way_back_keeps_the_search(page,
     page.locator(".page-parent").click()
     expect(condition).to_have_value('labels/site = "oslo"')
     expect(links).to_have_text(["north"])
+
+    condition.fill("app.io/größe=1.10")
+    page.keyboard.press("Enter")
+    expect(condition).to_have_value('"labels/app.io~1größe" = "1.10"')
+    expect(links).to_have_text(["north"])
+    condition.fill("reported.site=oslo")
+    page.keyboard.press("Enter")
+    expect(page.get_by_text("such as reported/site")).to_be_visible()
 
 
 def test_a_sort_covers_all_devices_and_says_so_until_it_does(page, node):
@@ -121,7 +137,9 @@ def test_a_sort_covers_all_devices_and_says_so_until_it_does(page, node):
     expect(page.get_by_text("The order is not final")).to_be_hidden()
 
     page.unroute_all()
-    press(page, "Last contact")
+    page.set_viewport_size(PHONE)
+    page.get_by_role("button", name="Last contact").click()
+    page.set_viewport_size(DESKTOP)
     expect(links.first).to_have_text(re.compile("d2[89]"))
     assert set(links.all_inner_texts()[:2]) == {"d28", "d29"}
 
@@ -189,6 +207,9 @@ def test_a_lost_answer_is_settled_and_a_deleted_device_stays_deleted(page, node)
     press(page, "Save")
     expect(page.get_by_text("may or may not have been made")).to_be_visible()
     expect(page.get_by_text("The setting is as you want it now")).to_be_visible()
+    page.route("**/*.Cache/Scan", lambda route: route.abort())
+    expect(page.get_by_text("as you want it when it was last read")).to_be_visible()
+    page.unroute_all()
     press(page, "Save")
     expect(page.get_by_role("dialog")).to_be_hidden()
     assert node.document("lost")["version"] == 2
@@ -282,7 +303,20 @@ def test_an_own_value_and_an_unset_field_are_given_back_to_the_group(page, node)
     expect(dialog).to_contain_text("the device loses this setting")
     press(page, "Reset")
     expect(dialog).to_be_hidden()
-    assert node.desired("member-1") == {"tz": "rome", "hz": 50, "dim": 1}
+    kept = {"tz": "rome", "hz": 50, "dim": 1}
+    assert node.desired("member-1") == kept
+
+    node.update("member-1", desired={"net": 5, "led": {"red": 1}})
+    node.apply(group | {"values": kept | {"net": {"limit": 1e22}, "led": 0}})
+    press(page, "Reset net/limit")
+    expect(dialog).to_contain_text("This resets all of net, which is 5 now")
+    press(page, "Reset")
+    expect(dialog).to_be_hidden()
+    press(page, "Reset led")
+    expect(dialog).to_contain_text('Now {"red":1}')
+    press(page, "Reset")
+    expect(dialog).to_be_hidden()
+    assert node.desired("member-1") == kept | {"net": {"limit": 1e22}, "led": 0}
 
 
 def test_a_reset_can_be_compared_after_a_conflict_and_tells_another_result(page, node):

@@ -288,10 +288,15 @@ def test_an_abort_that_comes_too_late_is_no_success(page, node):
 
 
 def test_a_group_has_its_present_size_among_jobs_and_rollouts(page, node):
+    """A job that runs stands before those that have ended."""
     node.update("crowd-0", reported={"level": 0})
     (name,) = node.apply({"name": "crowd", "selection": {"prefix": "crowd-"}, "values": {"level": 1}})
+    node.run("rollout start growing gain=1 --prefix crowd- --canary 1 -n fleet")
     page.goto(node.url("jobs"))
     expect(row(page, "Jobs", f"fleet/{name}").locator(".badge")).to_have_text("ended")
+    expect(row(page, "Jobs", "fleet/growing")).to_contain_text("0 of 1")
+    jobs = page.get_by_role("table", name="Jobs").get_by_role("link").all_inner_texts()
+    assert jobs.index("fleet/growing") < jobs.index(f"fleet/{name}")
     for number in (1, 2):
         node.synced(f"crowd-{number}")
     page.goto(node.url("rollouts"))

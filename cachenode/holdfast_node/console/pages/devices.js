@@ -145,7 +145,7 @@ function Nothing({ namespace, filter, onSimilar }) {
   const isOwned = Boolean(useOwningTable(namespace));
   if (typedLabel(filter.prefix)) return html`<${ByLabel} filter=${filter} />`;
   if (!isOnlyByName(filter)) {
-    const hasLabel = conditionsOf(filter).some((line) => line.startsWith("labels/"));
+    const hasLabel = conditionsOf(filter).some((line) => /^"?labels\//.test(line));
     return html`<${Empty} icon="search" title="No device matches">
       ${hasLabel && "For a setting or a reported value, begin with desired/ or reported/ in place of labels/."}
     <//>`;

@@ -184,7 +184,7 @@ export function Device({ namespace, device }) {
     ${
       editing &&
       html`<${editing.isReset ? ResetDialog : SettingDialog} namespace=${namespace} device=${device} found=${found} ...${editing}
-        onChanged=${changed} onClose=${() => setEditing(null)} />`
+        isOld=${query.isOld} onChanged=${changed} onClose=${() => setEditing(null)} />`
     }
   <//>`;
 }

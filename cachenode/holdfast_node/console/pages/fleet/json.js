@@ -51,6 +51,10 @@ export const pointerOf = (path) => pointerTo(namesOf(`/${path.replace(/^\//, "")
 /** Whether two JSON Pointers are equal, or one leads into the other. */
 export const overlaps = (one, other) => `${one}/`.startsWith(`${other}/`) || `${other}/`.startsWith(`${one}/`);
 
+/** The JSON at a pointer, which may be a whole object. Undefined if there is none. */
+export const valueAt = (json, pointer) =>
+  namesOf(pointer).reduce((outer, name) => (outer?.startsWith("{") ? membersOf(outer).get(name) : undefined), json);
+
 /** The fields of a section: a Map from each JSON Pointer to the JSON of its value. An empty object is a field. */
 export function fieldsOf(json, above = "") {
   const fields = [...membersOf(json)].flatMap(([name, value]) => {

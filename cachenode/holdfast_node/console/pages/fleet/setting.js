@@ -19,7 +19,7 @@ import {
   useState,
 } from "../../kit.js";
 import { Path, Value } from "./cells.js";
-import { fieldsOf, patchOf, pointerOf } from "./json.js";
+import { fieldsOf, patchOf, pointerOf, valueAt } from "./json.js";
 import { Preview } from "./preview.js";
 import { peek } from "./stored.js";
 import { draftOf, valueOfDraft } from "./values.js";
@@ -86,10 +86,11 @@ function ValueInput({ draft, setDraft, isSet, autofocus, error }) {
 }
 
 /** What has happened since the dialog was opened, perhaps by an attempt whose answer was lost. */
-function Meanwhile({ found, seen, pointer, json, onCompare }) {
+function Meanwhile({ found, isOld, seen, pointer, json, onCompare }) {
   if (!found) return html`<${Notice} tone="warn" title="The device has been deleted meanwhile" />`;
   const [before, now] = [seen, found.desired].map((section) => fieldsOf(section?.json).get(pointer) ?? "null");
   if (now === json && before !== json) {
+    if (isOld) return html`<${Notice} tone="warn" title="The setting was as you want it when it was last read" />`;
     return html`<${Notice} tone="ok" title="The setting is as you want it now" />`;
   }
   return html`<${Notice} tone="warn" title="The settings have changed meanwhile">
@@ -97,8 +98,8 @@ function Meanwhile({ found, seen, pointer, json, onCompare }) {
   <//>`;
 }
 
-/** `found` is the live document. Without `pointer` the user names a new setting. */
-export function SettingDialog({ namespace, device, found, pointer: given, onChanged, onClose }) {
+/** `found` is the live document, unless it `isOld`. Without `pointer` the user names a new setting. */
+export function SettingDialog({ namespace, device, found, isOld, pointer: given, onChanged, onClose }) {
   const desired = found?.desired;
   const [seen, setSeen] = useState(desired);
   const fields = fieldsOf(seen?.json);
@@ -152,7 +153,7 @@ export function SettingDialog({ namespace, device, found, pointer: given, onChan
     ${isComplete && html`<${Preview} desired=${fields} found=${found} pointer=${pointer} json=${json} />`}
     ${
       isOutdated &&
-      html`<${Meanwhile} found=${found} seen=${seen} pointer=${pointer} json=${json}
+      html`<${Meanwhile} found=${found} isOld=${isOld} seen=${seen} pointer=${pointer} json=${json}
       onCompare=${() => setSeen(desired)} />`
     }
   <//>`;
@@ -173,7 +174,7 @@ async function checkDefault({ namespace, device, pointer, seen }) {
 
 /** The group may change in the instant after the check, and the schema may withhold a default. */
 function OtherResult({ found, seen, pointer, onClose }) {
-  const [before, now] = [seen, found].map((each) => fieldsOf(each.desired?.json).get(pointer));
+  const [before, now] = [seen, found].map((each) => valueAt(each.desired?.json, pointer));
   const hasChanged = !isSameDefault(defaultAt(found, pointer), defaultAt(seen, pointer));
   const cause = hasChanged ? "the default was changed at the same moment" : "another value applies in its place";
   const why = defaultAt(found, pointer)?.problem ?? cause;
@@ -190,6 +191,13 @@ function OtherResult({ found, seen, pointer, onClose }) {
   <//>`;
 }
 
+/** The node may spell a default in another way than the same value in `desired`, as with 1e22. */
+function hasDefault(found, pointer, groupDefault) {
+  const present = defaultAt(found, pointer);
+  if (present?.applies && present.value === groupDefault?.value) return true;
+  return valueAt(found.desired?.json, pointer) === groupDefault?.value;
+}
+
 /** Gives a field back to the device's groups. `found` is the live document. */
 export function ResetDialog({ namespace, device, found, pointer, onChanged, onClose }) {
   const [seen, setSeen] = useState(found);
@@ -197,18 +205,22 @@ export function ResetDialog({ namespace, device, found, pointer, onChanged, onCl
   const groupDefault = defaultAt(seen, pointer);
   const [surprise, setSurprise] = useState();
   const isAsShown = useRef(true);
+  // A value in the place of an object covers the defaults inside it, and can only be reset as a whole.
+  const covers = ([each, json]) => pointer.startsWith(`${each}/`) && json !== "{}";
+  const [outer, outerJson] = [...fieldsOf(seen.desired?.json)].find(covers) ?? [];
   const reset = async () => {
     let written;
     try {
       await checkDefault({ namespace, device, pointer, seen: groupDefault });
-      written = await update({ namespace, device, resetPaths: [pointer], ifRevision: seen.desired?.revision ?? "0" });
+      const ifRevision = seen.desired?.revision ?? "0";
+      written = await update({ namespace, device, resetPaths: [outer ?? pointer], ifRevision });
     } catch (error) {
       if (error.isOutcomeUnknown || error.reason !== "CONDITION_FAILED") throw error;
       throw new ApiError(error.code, "The settings were changed after you had opened this dialog.", error.detail);
     } finally {
       onChanged(written);
     }
-    isAsShown.current = fieldsOf(written.desired?.json).get(pointer) === groupDefault?.value;
+    isAsShown.current = hasDefault(written, pointer, groupDefault);
     if (!isAsShown.current) setSurprise(written);
   };
   if (surprise) return html`<${OtherResult} found=${surprise} seen=${seen} pointer=${pointer} onClose=${onClose} />`;
@@ -221,10 +233,11 @@ export function ResetDialog({ namespace, device, found, pointer, onChanged, onCl
     disabled=${!found || hasOtherDefault} onConfirm=${reset} onClose=${() => isAsShown.current && onClose()}>
     <p class="muted"><${Path} pointer=${pointer} /> of <${Text} value=${device} /></p>
     <div class="preview">
-      <p><span class="preview-label muted">Now</span> <${Value} json=${fieldsOf(seen.desired?.json).get(pointer)} /></p>
+      <p><span class="preview-label muted">Now</span> <${Value} json=${valueAt(seen.desired?.json, pointer)} /></p>
       <p><span class="preview-label muted">New</span> <${Value} json=${groupDefault?.value} /></p>
     </div>
     <p>${effect}</p>
+    ${outer && html`<p>This resets all of <${Path} pointer=${outer} />, which is <${Value} json=${outerJson} /> now.</p>`}
     ${
       isOutdated &&
       html`<${Notice} tone="warn" title="The ${hasOtherDefault ? "default has" : "settings have"} changed meanwhile">
