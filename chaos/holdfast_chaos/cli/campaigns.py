@@ -8,7 +8,7 @@ import math
 import shutil
 import signal
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from functools import reduce
 from pathlib import Path
@@ -444,12 +444,18 @@ def _run_waves(
 
 
 def _end_waves(known: list[dict[str, Any]]) -> NoReturn:
-    """Prints how many seeds have broken each rule, and exits with the worst status."""
-    broken = Counter(rule for line in known for rule in {each["rule"] for each in line["findings"]})
-    slow = sum(line["verdict"] == Verdict.SLOW for line in known)
-    click.echo(f"{sum(line['verdict'] == Verdict.VALID for line in known)} of {len(known)} seeds are valid")
-    if slow:
-        click.echo(f"{slow} more kept every promise, but were slow")
+    """Prints the seeds that are not valid and the broken rules, and exits with the worst status."""
+    seeds: dict[str, list[str]] = defaultdict(list)
+    broken: Counter[str] = Counter()
+    for line in known:
+        seeds[line["verdict"]].append(str(line["seed"]))
+        if line["verdict"] == Verdict.INVALID:
+            # The findings of a campaign that began with release 0.7.0 have no verdict.
+            violations = (f for f in line["findings"] if f.get("verdict", Verdict.INVALID) == Verdict.INVALID)
+            broken.update({finding["rule"] for finding in violations})
+    click.echo(f"{len(seeds.pop(Verdict.VALID, []))} of {len(known)} seeds are valid")
+    for verdict, numbers in sorted(seeds.items()):
+        click.echo(f"{verdict}: {'seed' if len(numbers) == 1 else 'seeds'} {', '.join(numbers)}")
     for rule, count in broken.most_common():
         click.echo(f"  {rule:<12} is broken in {count}")
     raise SystemExit(worst_status(known))

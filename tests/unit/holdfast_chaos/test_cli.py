@@ -14,12 +14,13 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 from holdfast._shared.floor import RELEASE_MIN
-from holdfast_chaos.cli import command_of, nemeses_named, root
+from holdfast_chaos.campaign import lines
+from holdfast_chaos.cli import campaigns, command_of, nemeses_named, root
 from holdfast_chaos.cluster import layout, releases
 from holdfast_chaos.history.record import Record
 from holdfast_chaos.history.record_file import RecordFile
 from holdfast_chaos.runner import RunOptions, header_of
-from holdfast_chaos.verdict import Verdict
+from holdfast_chaos.verdict import Finding, Verdict, conclude
 
 from tests.release import released
 from tests.unit.holdfast_chaos.records import Script
@@ -90,6 +91,28 @@ def test_a_missed_rate_is_slow_unless_a_promise_was_broken_too(tmp_path):
     assert (slow.exit_code, both.exit_code) == (4, 1)
     assert "SLOW\nEvery promise was kept" in slow.output
     assert {("linearizable", "invalid"), ("rate", "slow")} <= {(f["rule"], f["verdict"]) for f in findings}
+
+
+@pytest.mark.parametrize(("seeds", "status"), [(2, 4), (3, 3), (4, 1)])
+def test_the_summary_of_seeds_calls_only_violations_broken(tmp_path, capsys, seeds, status):
+    late, missing, lost = ([Finding(rule, "")] for rule in ("slow", "too-little", "lost"))
+    results = [
+        conclude("zoo"),
+        conclude("zoo", late=late),
+        conclude("zoo", missing=missing),
+        conclude("zoo", violations=lost, late=late),
+    ]
+    for seed, result in enumerate(results[:seeds], 1):
+        campaigns._record(tmp_path, seed, result)
+    capsys.readouterr()
+    with pytest.raises(SystemExit) as ended:
+        campaigns._end_waves(lines(tmp_path / "results.jsonl"))
+    shown = [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
+    expected = ["slow: seed 2", "void: seed 3", "invalid: seed 4"][: seeds - 1]
+    broken = ["lost is broken in 1"] if seeds == 4 else []
+
+    assert ended.value.code == status
+    assert sorted(shown) == sorted([f"1 of {seeds} seeds are valid", *expected, *broken])
 
 
 def test_every_command_that_starts_processes_takes_ports():
