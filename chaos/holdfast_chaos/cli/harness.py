@@ -251,6 +251,7 @@ def run_command(
     for name, options in parts:
         with listening_within(ports, nodes=nodes):
             statuses.append(EXIT[_run_and_report(options, folder / name, ports).verdict])
+        click.echo(f"report: {folder / name / REPORT}")
     raise SystemExit(max(statuses, key=SEVERITY.index))
 
 
@@ -302,7 +303,6 @@ def _run_and_report(options: RunOptions, folder: Path, ports: range | None) -> O
     (folder / REPORT).write_text(page(outcome.record, outcome.results), encoding="utf-8")
     _print(outcome.record.header, outcome.results)
     _print_times(outcome.record, stopped - began, time.monotonic() - stopped)
-    click.echo(f"report: {folder / REPORT}")
     return outcome
 
 
@@ -390,7 +390,8 @@ def campaign_command(
             file.write(json.dumps(line_of(outcome, commit)) + "\n")
         if keep is not None and outcome.verdict is not Verdict.VALID:
             keep.mkdir(parents=True, exist_ok=True)
-            shutil.move(folder, keep / str(seed))
+            kept = Path(shutil.move(folder, keep / str(seed)))
+            click.echo(f"report: {kept / REPORT}")
         shutil.rmtree(folder.parent, ignore_errors=True)
     known = lines(results)
     click.echo(f"{summary(known)}\n\n{table(known)}")

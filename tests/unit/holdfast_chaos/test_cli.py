@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shlex
 import socket
@@ -406,3 +407,23 @@ def test_a_finding_shows_an_unmet_condition_as_such(tmp_path):
     told = run(saved(tmp_path, script.record(**DEMANDS)))
 
     assert "put k b if at 1 -> condition not met @2" in told.output
+
+
+@pytest.mark.parametrize("keeps", [True, False])
+def test_a_campaign_names_only_the_reports_that_it_keeps(tmp_path, monkeypatch, keeps):
+    async def one_slow_run(options: RunOptions, folder: Path, _say: object) -> Path:
+        clock.monotonic = lambda: 3600.0
+        await asyncio.to_thread(folder.mkdir)
+        settings = {"seconds": 1, "demands": {"operations_min": 1, "rate_min": 1e6}}
+        return saved(folder, good().record(settings=settings))
+
+    clock = SimpleNamespace(monotonic=lambda: 0.0)
+    monkeypatch.setattr("holdfast_chaos.cli.harness.time", clock)
+    monkeypatch.setattr("holdfast_chaos.cli.harness.run", one_slow_run)
+    keep = ["--keep", str(tmp_path / "kept")] if keeps else []
+    told = CliRunner().invoke(root, ["campaign", "--results", str(tmp_path / "results.jsonl"), *keep])
+    named = [line.split()[1] for line in told.stdout.splitlines() if line.startswith("report: ")]
+
+    assert told.exit_code == 4
+    assert named == [str(each) for each in tmp_path.glob("kept/1/report.html")]
+    assert len(named) == keeps
