@@ -25,7 +25,7 @@ SITE_BUGS = (
         "A node is full.",
         (
             Edit(_CONVERT, "defaults = defaults.expiring()", "pass  # it evicts"),
-            Edit(_CONVERT, "is Eviction.EXPIRING or means_default:", "is Eviction.EXPIRING:"),
+            Edit(_CONVERT, "EXPIRING or means_default:", "EXPIRING and not means_default:"),
         ),
     ),
     Bug(
@@ -33,7 +33,13 @@ SITE_BUGS = (
         "A sync counts as idle although the device's groups have changed.",
         "docs/internals/groups.md",
         "A member syncs without a report after a change of its group, and no worker runs.",
-        (Edit("holdfast._shared.documents.idle", " and stored.digest == digest_of(rules)", ""),),
+        (
+            Edit(
+                "holdfast._shared.documents.idle",
+                "stored.digest == digest_of(rules)",
+                "bool(digest_of(rules))",
+            ),
+        ),
     ),
 )
 RULES = {

@@ -49,6 +49,8 @@ class PlanCalls:
             if refused.reason not in _OF_THE_MAP:
                 raise
             unsaid = [text for text in _explanations(leading, request) if text not in refused.message]
+            if not unsaid:
+                raise
             raise error(refused.reason, "; ".join([*unsaid, refused.message]), field=refused.field) from None
 
     async def _reshape_until_current(self, leading: Leading, request: Request) -> Any:
