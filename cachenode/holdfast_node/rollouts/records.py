@@ -200,7 +200,11 @@ def _job_problem(entry: Entry, workers: Sequence[Worker]) -> str:
         return f"its job is paused: run `holdfast job resume {entry.job.path}`"
     if entry.latest and entry.latest.problem:
         return patches.printable(entry.latest.problem)
-    return "" if entry.holder else patches.printable(why_unheld(entry.job, workers))
+    if entry.holder or not (why := why_unheld(entry.job, workers)):
+        return ""
+    if workers:  # `why` names them, and the namespace's administrator may lack the permission to see them
+        return f"no worker can run it: `holdfast job show {entry.job.path}` says why"
+    return patches.printable(why)
 
 
 def new_record(request: pb.RolloutsStartRequest, now_ms: int, home: int = 0) -> Record:

@@ -101,6 +101,8 @@ def _add_namespaces(answer: pb.GetStatusResponse, gathered: Gathered, grants: Gr
         shard_statuses = [view.shards[shard.group] for shard in shards]
         states = Counter(shard_status.state for shard_status in shard_statuses)
         status = answer.namespaces.add(namespace=space, state=max(states))
+        if not any(grants.to_keys(name)):  # a device, for example, learns nothing of a followed table
+            status.namespace.ClearField("device_rules")
         status.unavailable_shards = states[pb.ShardStatus.STATE_UNAVAILABLE]
         status.degraded_shards = states[pb.ShardStatus.STATE_DEGRADED]
         if not grants.may_count(name):

@@ -207,7 +207,8 @@ class Gatherer:
         spaces = known_namespaces(self._core.namespaces, shards)
         for space in spaces:
             if table := self._core.namespaces[space.name].device_rules.table:
-                space.device_rules.table.MergeFrom(OwningTable(**table._asdict()))
+                shown = OwningTable(name=table.name, job=table.job, has_labels=table.has_labels)
+                space.device_rules.table.MergeFrom(shown)
         nodes = view.overview.nodes
         work_ms = SHARD_MS * len(shards.shards) + NAMESPACE_MS * len(spaces) + NODE_MS * len(nodes)
         refresh_ms, now = max(REFRESH_MS_MIN, round(work_ms)), context.now()

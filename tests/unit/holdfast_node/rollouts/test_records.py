@@ -52,7 +52,11 @@ def test_a_limit_keeps_what_has_not_ended_and_then_the_newest(limit, names):
 
 @pytest.mark.parametrize(
     ("kinds", "problem"),
-    [(None, "no worker is running"), ({}, "no worker can run it: w does not know"), ({"rollout": 1}, None)],
+    [
+        (None, "no worker is running"),
+        ({}, "no worker can run it: `holdfast job show fleet/a`"),
+        ({"rollout": 1}, None),
+    ],
 )
 def test_a_rollout_that_a_worker_is_about_to_take_has_no_problem(kinds, problem):
     """That is so for a moment after each start, abort and undo."""
