@@ -31,8 +31,6 @@ EXCEPTIONS = {
     "holdfast_cli.commands": "it only avoids printing a field twice",
     "holdfast_node.rpc.cache.unary": "it only renames a field in the message",
     "holdfast_node.requests.messages": "it only avoids naming the revision twice in the message",
-    "holdfast_node.rpc.placement.plan_calls": "it only avoids naming a successor twice in the message",
-    "holdfast_chaos.regions.run": "a command of the runbook names its reason only in words",
     "holdfast_cli.tools.bench.workers": "its `message` is a dict from a process, not a text",
 }
 

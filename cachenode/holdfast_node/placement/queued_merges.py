@@ -30,13 +30,18 @@ def limit_refusal(content: Content) -> Refusal | None:
 
 
 def reason_for(queued: Plan) -> str:
-    """Returns how the reasons of the plans that the planner starts for a queued merge begin."""
+    """Returns the reason of the merge that the planner starts for a queued one."""
     return f"{BY_ADMIN} in plan {queued.id}"
+
+
+def move_reason_for(queued: Plan, stayer: str) -> str:
+    """Returns the reason of the move for a queued merge. The state machine recognises the move by it."""
+    return f"{reason_for(queued)}, to merge it with {stayer}"
 
 
 def is_move_for(queued: Plan, plan: Plan) -> bool:
     """Returns whether the planner has started `plan` to bring the shards of a queued merge together."""
-    return plan.kind is Kind.MOVE and plan.reason.startswith(f"{reason_for(queued)},")
+    return plan.kind is Kind.MOVE and plan.reason.startswith(move_reason_for(queued, ""))
 
 
 def follow_map(content: Content, plan: Plan, when_ms: int) -> None:

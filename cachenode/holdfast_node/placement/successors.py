@@ -32,6 +32,10 @@ class Successors(NamedTuple):
     shards: tuple[StoredShard, ...]
     plans: tuple[Plan, ...]
 
+    @property
+    def was_only_moved(self) -> bool:
+        return all(plan.kind is Kind.MOVE for plan in self.plans)
+
     def explanation(self) -> str:
         """Describes where the keys are now and how they got there, or returns '' for a current id."""
         if not self.plans:
@@ -49,7 +53,7 @@ class Successors(NamedTuple):
             return f"{self.group} was the id of the placement group, which is now {groups[0]}"
         if len(groups) > 1:
             return f"shard {self.group} is now shards {ids(groups)}"
-        if all(plan.kind is Kind.MOVE for plan in self.plans):
+        if self.was_only_moved:
             return f"shard {self.group} is now shard {groups[0]}"
         return f"the keys of shard {self.group} are now in shard {groups[0]}"
 
@@ -122,8 +126,7 @@ def current_id(content: Content, group: int, field: str, *, follows_merges: bool
     successors = successors_of(content, group, field)
     if isinstance(successors, Refusal):
         return successors
-    was_only_moved = all(plan.kind is Kind.MOVE for plan in successors.plans)
-    if len(successors.shards) == 1 and (was_only_moved or follows_merges):
+    if len(successors.shards) == 1 and (successors.was_only_moved or follows_merges):
         return successors.shards[0].group
     advice = "name the shard that you mean" if successors.shards else "see `holdfast shard list`"
     return Refusal(Reason.INVALID, f"{successors.explanation()}: {advice}", field)

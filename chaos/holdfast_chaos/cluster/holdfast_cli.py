@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from holdfast_cli.commands import EXIT_REFUSED
+
 from holdfast_chaos.cluster.host_network import launcher
 
 COMMAND_S_MAX: Final = 180.0
@@ -17,6 +19,10 @@ COMMAND_S_MAX: Final = 180.0
 
 class CommandFailedError(Exception):
     """A command that must succeed has failed. The message includes its output."""
+
+
+class CommandRefusedError(CommandFailedError):
+    """The command has had no effect, so it may be run again."""
 
 
 async def run_cli(*words: str) -> tuple[int, bytes]:
@@ -46,5 +52,6 @@ async def checked_cli(
     except subprocess.TimeoutExpired:
         raise CommandFailedError(f"{shown} did not end within {COMMAND_S_MAX:g} s") from None
     if ended.returncode:
-        raise CommandFailedError(f"{shown} ended with {ended.returncode}: {ended.stdout}{ended.stderr}")
+        failure = CommandRefusedError if ended.returncode == EXIT_REFUSED else CommandFailedError
+        raise failure(f"{shown} ended with {ended.returncode}: {ended.stdout}{ended.stderr}")
     return ended

@@ -49,7 +49,7 @@ class Observed:
         differences: The differences between copies that must be equal, by the name of the comparison.
         wrong_devices: The syncs after which a device differed from its document.
         failures: The steps of the run that failed.
-        late_commands: The commands that succeeded only with a longer timeout.
+        late_commands: The commands that succeeded only at a second attempt, with a longer timeout.
     """
 
     writes: dict[str, list[Write]] = field(default_factory=lambda: defaultdict(list))
@@ -131,7 +131,7 @@ def judge(seen: Observed, limits: Limits) -> CheckResult:
         message = f"the mirror is said to be complete until {-stats['gap_ms']:g} ms after the failure"
         violations.append(Finding("gap", message))
     late = list(_of_times(stats, limits))
-    late += [Finding("slow", f"`holdfast {text}` needed a longer timeout") for text in seen.late_commands]
+    late += [Finding("slow", f"`holdfast {text}` needed a second attempt") for text in seen.late_commands]
     return conclude("regions", violations=violations, missing=missing, late=late, stats=stats | seen.counts)
 
 

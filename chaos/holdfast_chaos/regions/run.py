@@ -16,7 +16,7 @@ import shlex
 import shutil
 import textwrap
 from collections.abc import Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 import holdfast
 from holdfast import HoldfastError
 
-from holdfast_chaos.cluster.holdfast_cli import CommandFailedError, checked_cli
+from holdfast_chaos.cluster.holdfast_cli import CommandFailedError, CommandRefusedError, checked_cli
 from holdfast_chaos.cluster.node_process import NodeEndedError, eventually
 from holdfast_chaos.regions import books
 from holdfast_chaos.regions.judge import Observed, percentile
@@ -113,13 +113,11 @@ class _Operator:
     async def _command(self, region: Region, text: str, *, is_shown: bool = True) -> str:
         """Runs a command that must succeed, and returns its standard output.
 
-        If the command runs out of time and has had no effect, it gets more time, and the run is slow.
+        A refused command, such as one that ran out of time, gets a second and longer attempt. If that
+        succeeds, the run is slow.
         """
-        try:
+        with suppress(CommandRefusedError):
             return await self._command_once(region, text, is_shown=is_shown)
-        except CommandFailedError as error:
-            if "ended with 3: " not in str(error) or "Error: DEADLINE" not in str(error):
-                raise
         output = await self._command_once(region, f"{text} --timeout {STUCK_S:g}s", is_shown=is_shown)
         self._seen.late_commands.append(text)
         return output

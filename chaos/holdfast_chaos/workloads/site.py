@@ -1,4 +1,4 @@
-"""The life of the `fleet` workload's site: rounds under the faults, then a full node and a restore.
+"""The life of the `fleet` workload's site: rounds under the faults, then a restore and a full node.
 
 The last two come after the other checkers have what they need, because a full node refuses the clients'
 writes too.

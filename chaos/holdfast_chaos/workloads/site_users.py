@@ -29,7 +29,7 @@ NAMESPACE: Final = "site"
 LEVEL_MAX: Final = 3
 SCHEMA: Final = {"properties": {"level": {"type": "integer", "maximum": LEVEL_MAX}}}
 INDEXED: Final = ("desired/level", "reported/mode")
-PLACES: Final = ("oslo", "bergen", "tromso")
+TOWNS: Final = ("oslo", "bergen", "tromso")
 MODES: Final = ("eco", "day", "off")
 SPEAKING: Final = 8
 MUTE: Final = "lamp-mute"
@@ -88,7 +88,7 @@ class SiteUsers:
         await answer_of(partial(self.client.devices.set_schema, SCHEMA))
         await self._change_groups()
         await _together(
-            self._update(name, {"level": 0}, {"place": self._rng.choice(PLACES)}) for name in self._names
+            self._update(name, {"level": 0}, {"town": self._rng.choice(TOWNS)}) for name in self._names
         )
         await self.catch_up()
 
@@ -123,9 +123,7 @@ class SiteUsers:
         """Notes every document, and the answers to queries by a label and by the indexed paths."""
         devices = self.client.devices
         await _together(map(self._get, self._names))
-        for path, values in zip(
-            ("labels/place", *INDEXED), (PLACES, range(LEVEL_MAX + 1), MODES), strict=True
-        ):
+        for path, values in zip(("labels/town", *INDEXED), (TOWNS, range(LEVEL_MAX + 1), MODES), strict=True):
             value = self._rng.choice(values)
             names = await answer_of(partial(self._list, where=f"{path}={value}"))
             self.note("find", path=path, value=value, names=names)
@@ -140,12 +138,12 @@ class SiteUsers:
     # ---- the operator ----
 
     async def _change_groups(self) -> None:
-        """Gives the fleet and two of its places new defaults. Only members of one place have a PIN."""
+        """Gives the fleet and two of its towns new defaults. Only members of one town have a PIN."""
         rng, number = self._rng, next(self._numbers)
         groups = [
             Group("fleet", {"mode": rng.choice(MODES), "zone": number}, all_devices=True),
-            Group("oslo", {"zone": -number, "pin": number}, labels={"place": "oslo"}, priority=10),
-            Group("bergen", {"mode": rng.choice(MODES)}, labels={"place": "bergen"}, priority=10),
+            Group("oslo", {"zone": -number, "pin": number}, labels={"town": "oslo"}, priority=10),
+            Group("bergen", {"mode": rng.choice(MODES)}, labels={"town": "bergen"}, priority=10),
         ]
         await answer_of(partial(self.client.groups.apply, groups, canary="100%"))
         rules = [
@@ -162,7 +160,7 @@ class SiteUsers:
             case "override":
                 await self._update(name, {"mode": rng.choice(MODES)}, {})
             case "move":
-                await self._update(name, {}, {"place": rng.choice(PLACES)})
+                await self._update(name, {}, {"town": rng.choice(TOWNS)})
             case _:
                 await self._write(name, partial(self.client.devices.reset, name, "mode"))
                 self.note("reset", device=name, name="mode")

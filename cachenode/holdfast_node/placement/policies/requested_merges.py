@@ -12,7 +12,7 @@ from holdfast_node.placement.cluster import PlannerRule
 from holdfast_node.placement.plan import Plan
 from holdfast_node.placement.policies.projection import Obstacle, ProjectedCluster, ProjectedShard
 from holdfast_node.placement.policies.split_and_merge import mover_and_stayer, size_limit
-from holdfast_node.placement.queued_merges import reason_for
+from holdfast_node.placement.queued_merges import move_reason_for, reason_for
 
 QUEUED_MS_MAX = 3_600_000
 """How long a merge may wait before it is cancelled, which frees its shards for the other policies."""
@@ -60,13 +60,10 @@ def _propose(
         return pair
     if obstacle := cluster.limit_obstacle():
         return obstacle
-    why = reason_for(queued)
     if pair is None:
-        return cluster.merge(_POLICY, left.stored.group, right.stored.group, why)
+        return cluster.merge(_POLICY, left.stored.group, right.stored.group, reason_for(queued))
     mover, stayer = pair
-    return cluster.move(
-        _POLICY, mover.stored.group, stayer.replicas, f"{why}, to merge it with {stayer.name}"
-    )
+    return cluster.move(_POLICY, mover.stored.group, stayer.replicas, move_reason_for(queued, stayer.name))
 
 
 def overdue(cluster: ProjectedCluster) -> Iterator[tuple[int, str]]:

@@ -42,19 +42,7 @@ class PlanCalls:
         self._propose_if_it_fits = propose_if_it_fits
 
     async def reshape(self, leading: Leading, request: Request) -> Any:
-        """Serves a split, merge or move. A refusal also says what became of any earlier ids."""
-        try:
-            return await self._reshape_until_current(leading, request)
-        except HoldfastError as refused:
-            if refused.reason not in _OF_THE_MAP:
-                raise
-            unsaid = [text for text in _explanations(leading, request) if text not in refused.message]
-            if not unsaid:
-                raise
-            raise error(refused.reason, "; ".join([*unsaid, refused.message]), field=refused.field) from None
-
-    async def _reshape_until_current(self, leading: Leading, request: Request) -> Any:
-        """Plans the request again whenever another plan has overtaken it."""
+        """Serves a split, merge or move, and plans it again whenever another plan has overtaken it."""
         for _ in range(ATTEMPTS_MAX - 1):
             planned_at = leading.state.epoch, leading.state.next_plan
             try:
@@ -69,11 +57,23 @@ class PlanCalls:
         return await self._reshape(leading, request)
 
     async def _reshape(self, leading: Leading, request: Request) -> Any:
-        if isinstance(request, pb.MergeShardsRequest):
-            return await self._merge(leading, request)
+        """Makes one attempt. A refusal names today's ids, so it first says what became of earlier ones."""
+        explanations = _follow_ids(leading, request)
+        try:
+            if isinstance(request, pb.MergeShardsRequest):
+                return await self._merge(leading, request)
+            return await self._split_or_move(leading, request)
+        except HoldfastError as refused:
+            if not explanations or refused.reason not in _OF_THE_MAP:
+                raise
+            message = "; ".join([*explanations, refused.message])
+            raise error(refused.reason, message, field=refused.field) from None
+
+    async def _split_or_move(
+        self, leading: Leading, request: pb.SplitShardRequest | pb.MoveShardRequest
+    ) -> Any:
         group = current_id(leading.state, request.group, "group")
-        if isinstance(group, Refusal):
-            raise placement_convert.refusal(group)
+        assert not isinstance(group, Refusal), "its id was followed"
         planner = AdminPlanner(leading.state, leading.loads, leading.now_ms)
         followed = copy.deepcopy(request)
         followed.group = group
@@ -116,11 +116,20 @@ class PlanCalls:
         return pb.CancelPlanResponse(plan=_message(leading, answer.plan))
 
 
-def _explanations(leading: Leading, request: Request) -> list[str]:
-    """Describes what became of each earlier id in a request."""
-    groups = {request.group, request.other} if isinstance(request, pb.MergeShardsRequest) else {request.group}
-    found = (successors_of(leading.state, group) for group in sorted(groups))
-    return [each.explanation() for each in found if isinstance(each, Successors) and each.plans]
+def _follow_ids(leading: Leading, request: Request) -> list[str]:
+    """Describes what became of each earlier id in a request. Raises INVALID if one cannot be followed."""
+    groups = {"group": request.group}
+    if isinstance(request, pb.MergeShardsRequest):
+        groups["other"] = request.other
+    explanations = []
+    for field, group in groups.items():
+        current = current_id(leading.state, group, field, follows_merges="other" in groups)
+        if isinstance(current, Refusal):
+            raise placement_convert.refusal(current)
+        successors = successors_of(leading.state, group)
+        if isinstance(successors, Successors) and successors.plans:
+            explanations.append(successors.explanation())
+    return explanations
 
 
 def _first_step(leading: Leading, command: QueueMerge) -> str:

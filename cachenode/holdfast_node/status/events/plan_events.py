@@ -22,7 +22,8 @@ def plan_event(plan: Plan, now_ms: int) -> tuple[Event, str]:
     namespace, topic = plan.sources[0].namespace, word(plan, "kind")
     sources = " and ".join(str(source.group) for source in plan.sources)
     place = f"of {namespace}" if namespace else "(the placement group)"
-    shards = f"shard{'s' * (len(plan.sources) > 1)} {sources} {place}"
+    noun = "shards" if len(plan.sources) > 1 else "shard"
+    shards = f"{noun} {sources} {place}"
     if plan.phase == Plan.PHASE_CANCELLED:
         text = f"plan {plan.id} to {topic} {shards} was cancelled: {plan.progress}"
         topic, summary = "cancelled", f"a plan for a shard {place} was cancelled"

@@ -135,7 +135,9 @@ class EventsService:
         groups |= targets & {source.group for plan in successors.plans for source in plan.sources}
         now_ms = self._event_store.now_ms()
         own = [event for event in events if event.group in groups]
-        own += [plan_event(plan, now_ms)[0] for plan in successors.plans]
+        for plan in successors.plans:
+            event, _ = plan_event(plan, now_ms)
+            own.append(event)
         return sorted(own, key=recency, reverse=True)
 
     def _own_events(self) -> pb.ListEventsResponse:

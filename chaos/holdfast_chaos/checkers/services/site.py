@@ -1,7 +1,7 @@
 """A site's devices: they run what their operator has set, and the cluster says only true things of them.
 
 The checker replays the operator's acknowledged changes in its own books, and compares each answer with them.
-No call races with one that could change its answer, so that has one right value. Rules:
+No call races with one that could change its answer, so each answer has one right value. Rules:
 - *wrong settings*: after a sync, the firmware does not run its own values over its groups' defaults;
 - *wrong document*: a document is missing, or has other settings, labels or reports than the books;
 - *wrong query*: a list or a count by a label or an indexed path has other devices than the books;
@@ -148,8 +148,9 @@ class _Books:
         self.stats["idle_syncs"] += 1
         if patch is not None:
             yield "busy idle sync", f"{device} had missed nothing, but got {patch}"
-        if versions[0] != versions[1]:
-            yield "busy idle sync", f"the version of {device} went from {versions[0]} to {versions[1]}"
+        before, after = versions
+        if before != after:
+            yield "busy idle sync", f"the version of {device} went from {before} to {after}"
 
     # ---- what the cluster says ----
 
@@ -175,10 +176,10 @@ class _Books:
         if sorted(names) != wanted:
             yield "wrong query", f"{path}={value} finds {sorted(names)}, but should find {wanted}"
 
-    def count(self, path: str, counts: list[list[Any]]) -> Iterator[tuple[str, str]]:
+    def count(self, path: str, counts: list[tuple[Any, int]]) -> Iterator[tuple[str, str]]:
         self.stats["queries"] += 1
         wanted = dict(Counter(self._value(name, path) for name in self._documents))
-        found = {each[0]: each[1] for each in counts}
+        found = dict(counts)
         if found != wanted:
             yield "wrong query", f"the counts by {path} are {found}, but should be {wanted}"
 
