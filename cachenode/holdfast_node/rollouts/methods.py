@@ -127,9 +127,13 @@ class Methods:
         _check_survey(request)
         store, selector = self._store, await self._selector(request)
         tally, following = selector.survey.tally, b""
-        paging = Paging(
-            store, request, pb.RolloutsSurveyRequest(name=request.name, outcomes=request.outcomes)
+        asked = pb.RolloutsSurveyRequest(
+            name=request.name,
+            outcomes=request.outcomes,
+            only_marked=request.only_marked,
+            devices=request.devices,
         )
+        paging = Paging(store, request, asked)
         steps = selector.read(paging.places(), lambda: request.limit - len(tally.devices))
         async with aclosing(steps):
             async for documents, following in steps:  # noqa: B007 - the last one is the page's `next`

@@ -2464,8 +2464,8 @@ type DevicesListRequest struct {
 	SilentMs uint64 `protobuf:"varint,5,opt,name=silent_ms,json=silentMs,proto3" json:"silent_ms,omitempty"`
 	// The maximum number of documents in the page, 1..1000. Default: 100.
 	Limit uint32 `protobuf:"varint,6,opt,name=limit,proto3" json:"limit,omitempty"`
-	// The `next` of the previous page, unchanged. It is no page number, and anything else is INVALID. Leave it empty for
-	// the first page.
+	// The `next` of the previous page, unchanged. A page number, or the `next` of another search, is INVALID. Leave it
+	// empty for the first page.
 	Page []byte `protobuf:"bytes,7,opt,name=page,proto3" json:"page,omitempty"`
 	// If true, the `fields` of each section are returned too.
 	WithFields    bool `protobuf:"varint,8,opt,name=with_fields,json=withFields,proto3" json:"with_fields,omitempty"`
@@ -2697,8 +2697,8 @@ type DevicesFindRequest struct {
 	Selection *DeviceSelection `protobuf:"bytes,2,opt,name=selection,proto3" json:"selection,omitempty"`
 	// The maximum number of documents in the page, 1..1000. Default: 100.
 	Limit uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
-	// The `next` of the previous page, unchanged. It is no page number, and anything else is INVALID. Leave it empty for
-	// the first page.
+	// The `next` of the previous page, unchanged. A page number, or the `next` of another search, is INVALID. Leave it
+	// empty for the first page.
 	Page []byte `protobuf:"bytes,4,opt,name=page,proto3" json:"page,omitempty"`
 	// If true, the `fields` of each section are returned too.
 	WithFields bool `protobuf:"varint,5,opt,name=with_fields,json=withFields,proto3" json:"with_fields,omitempty"`
@@ -2976,7 +2976,7 @@ type DevicesCountRequest struct {
 	// If true, the node returns a partial count quickly, and you request the remaining parts and add them up. Otherwise
 	// the whole count must finish within the call's deadline.
 	Paged bool `protobuf:"varint,4,opt,name=paged,proto3" json:"paged,omitempty"`
-	// With `paged`, the `next` of the previous response, unchanged. Anything else is INVALID.
+	// With `paged`, the `next` of the previous response, unchanged. That of another search is INVALID.
 	Page []byte `protobuf:"bytes,5,opt,name=page,proto3" json:"page,omitempty"`
 	// As in DevicesFindRequest.
 	Until         []byte `protobuf:"bytes,6,opt,name=until,proto3,oneof" json:"until,omitempty"`

@@ -4535,7 +4535,8 @@ type Namespace struct {
 	// Output only: the estimated memory of one replica of each shard, for keys and queues after compression. `bytes` is
 	// the logical size.
 	MemoryBytes uint64 `protobuf:"varint,29,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
-	// Only in backups, except that Cluster.GetStatus has its `table`.
+	// Only in backups. Cluster.GetStatus has the `name`, `job` and `has_labels` of its `table`, for callers who may read
+	// or write keys of the namespace.
 	DeviceRules *DeviceRules `protobuf:"bytes,30,opt,name=device_rules,json=deviceRules,proto3" json:"device_rules,omitempty"`
 	// Up to 8 paths of device documents, such as "reported/firmware", by which devices are found and counted without a
 	// scan. Labels need no entry.

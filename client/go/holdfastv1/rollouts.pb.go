@@ -1169,8 +1169,8 @@ type RolloutsSurveyRequest struct {
 	Outcomes []string `protobuf:"bytes,3,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
 	// The most devices to list in one page, up to 1000. 0 means 1000.
 	Limit uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
-	// The `next` of the previous page, unchanged. It is no page number, and anything else is INVALID. Leave it empty for
-	// the first page.
+	// The `next` of the previous page, unchanged. A page number, or the `next` of another search, is INVALID. Leave it
+	// empty for the first page.
 	Page []byte `protobuf:"bytes,5,opt,name=page,proto3" json:"page,omitempty"`
 	// Internal: only the waiting and refused devices up to this rank. The most recently heard devices have the lowest
 	// ranks, and devices that already report the values have 65536. Default: all devices.

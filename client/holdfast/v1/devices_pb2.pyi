@@ -1341,8 +1341,8 @@ class DevicesListRequest(_message.Message):
     limit: _builtins.int
     """The maximum number of documents in the page, 1..1000. Default: 100."""
     page: _builtins.bytes
-    """The `next` of the previous page, unchanged. It is no page number, and anything else is INVALID. Leave it empty for
-    the first page.
+    """The `next` of the previous page, unchanged. A page number, or the `next` of another search, is INVALID. Leave it
+    empty for the first page.
     """
     with_fields: _builtins.bool
     """If true, the `fields` of each section are returned too."""
@@ -1454,8 +1454,8 @@ class DevicesFindRequest(_message.Message):
     limit: _builtins.int
     """The maximum number of documents in the page, 1..1000. Default: 100."""
     page: _builtins.bytes
-    """The `next` of the previous page, unchanged. It is no page number, and anything else is INVALID. Leave it empty for
-    the first page.
+    """The `next` of the previous page, unchanged. A page number, or the `next` of another search, is INVALID. Leave it
+    empty for the first page.
     """
     with_fields: _builtins.bool
     """If true, the `fields` of each section are returned too."""
@@ -1636,7 +1636,7 @@ class DevicesCountRequest(_message.Message):
     the whole count must finish within the call's deadline.
     """
     page: _builtins.bytes
-    """With `paged`, the `next` of the previous response, unchanged. Anything else is INVALID."""
+    """With `paged`, the `next` of the previous response, unchanged. That of another search is INVALID."""
     until: _builtins.bytes
     """As in DevicesFindRequest."""
     @_builtins.property

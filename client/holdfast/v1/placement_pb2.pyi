@@ -2526,7 +2526,9 @@ class Namespace(_message.Message):
 
     @_builtins.property
     def device_rules(self) -> _types_pb2.DeviceRules:
-        """Only in backups, except that Cluster.GetStatus has its `table`."""
+        """Only in backups. Cluster.GetStatus has the `name`, `job` and `has_labels` of its `table`, for callers who may read
+        or write keys of the namespace.
+        """
 
     @_builtins.property
     def indexed_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

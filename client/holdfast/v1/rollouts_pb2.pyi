@@ -670,8 +670,8 @@ class RolloutsSurveyRequest(_message.Message):
     limit: _builtins.int
     """The most devices to list in one page, up to 1000. 0 means 1000."""
     page: _builtins.bytes
-    """The `next` of the previous page, unchanged. It is no page number, and anything else is INVALID. Leave it empty for
-    the first page.
+    """The `next` of the previous page, unchanged. A page number, or the `next` of another search, is INVALID. Leave it
+    empty for the first page.
     """
     rank_max: _builtins.int
     """Internal: only the waiting and refused devices up to this rank. The most recently heard devices have the lowest

@@ -84,7 +84,8 @@ async def find(store: Store, request: pb.DevicesFindRequest) -> pb.DevicesFindRe
         query.selection.deleted_rows = WITH_DELETED_ROWS  # their versions keep older rows from returning
     search = await _search_of(store, query)
     keys = SCAN_KEYS if search.selection.is_open else SEARCH_KEYS
-    paging = Paging(store, request, pb.DevicesFindRequest(selection=request.selection))
+    asked = pb.DevicesFindRequest(selection=request.selection, as_export=request.as_export)
+    paging = Paging(store, request, asked)
     with Walk(store, query, search, paging.places(), keys) as walk:
         response = await _page_of(store, request, walk)
     response.next = paging.next_at(response.next)

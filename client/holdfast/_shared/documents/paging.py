@@ -8,7 +8,7 @@ and deals in plain ones.
 from __future__ import annotations
 
 import zlib
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import Message
 
@@ -16,16 +16,13 @@ from holdfast._shared.documents.store import Store
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.keys import KeyRange
 
+if TYPE_CHECKING:
+    from holdfast.v1.devices_pb2 import DevicesCountRequest, DevicesFindRequest
+    from holdfast.v1.rollouts_pb2 import RolloutsSurveyRequest
+
+    type Paged = DevicesFindRequest | DevicesCountRequest | RolloutsSurveyRequest
+
 CHECKSUM_BYTES: Final = 4
-
-
-class Paged(Protocol):
-    """A request of Devices.Find, Devices.Count or Rollouts.Survey."""
-
-    page: bytes
-    until: bytes
-
-    def HasField(self, field_name: Any) -> bool: ...  # noqa: N802 - protobuf's name
 
 
 class Paging:

@@ -200,7 +200,7 @@ function Surveyed({ rollout, verdict, patienceMs }) {
     const answer = await call("Rollouts/Survey", request, { signal });
     return { items: answer.devices ?? [], next: answer.next };
   };
-  const scan = useScan(load, [namespace, name, verdict, state], { patienceMs });
+  const scan = useScan(load, [namespace, name, verdict, state, onlyMarked], { patienceMs });
   const columns = [
     { title: "Device", cell: (row) => html`<${DeviceLink} namespace=${namespace} device=${row.device} />` },
     { title: "Why", wide: true, cell: (row) => row.detail && html`<${Message} value=${row.detail} />` },
