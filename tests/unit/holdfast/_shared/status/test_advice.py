@@ -40,6 +40,6 @@ def test_without_the_placement_group_only_its_commands_are_left_out():
 
 def test_the_manual_lists_every_kind():
     """Programs may rely on these names."""
-    page = (ROOT / "docs/operations/monitoring.md").read_text()
+    page = (ROOT / "docs/reference/status.md").read_text()
 
     assert [kind for kind in ADVICE if f"`{kind}`" not in page] == []
