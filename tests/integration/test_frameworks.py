@@ -1,4 +1,4 @@
-"""Runs the files of docs/guide/caching.md under real servers, and the outage benchmark in short."""
+"""Runs the files of docs/reference/frameworks.md under real servers, and the outage benchmark in short."""
 
 from __future__ import annotations
 
@@ -23,9 +23,8 @@ from tests.integration.secured_cluster import command
 
 pytestmark = pytest.mark.slow
 
-PAGE = (ROOT / "docs/guide/caching.md").read_text()
-RECIPES = PAGE.split("\n## FastAPI, Flask, SQLAlchemy and Celery\n")[1].partition("\n## ")[0]
-BLOCKS = re.findall(r"(?s)```python\n(.*?)```", RECIPES)
+PAGE = (ROOT / "docs/reference/frameworks.md").read_text()
+BLOCKS = re.findall(r"(?s)```python\n(.*?)```", PAGE)
 # What the Celery recipe calls. It tells the test its product, and returns when the test hangs up.
 SUPPLIER = """
 import os, socket
