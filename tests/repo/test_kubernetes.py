@@ -78,7 +78,7 @@ def test_clients_find_pods_that_are_not_ready():
 
 def test_the_scrape_jobs_of_the_guide_fit_the_manifests():
     """They have the names and the label `cluster` that alerts and dashboards ask for."""
-    (example,) = re.findall(r"(?s)```yaml\n(.*?)```", (ROOT / "docs/operations/kubernetes.md").read_text())
+    (example,) = re.findall(r"(?s)```yaml\n(.*?)```", (ROOT / "docs/reference/kubernetes.md").read_text())
     nodes, workers = yaml.safe_load(example)["scrape_configs"]
     (listed,) = nodes["static_configs"]
     worker = yaml.safe_load((FOLDER / "worker.yaml").read_text())["spec"]["template"]
