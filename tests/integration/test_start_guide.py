@@ -1,10 +1,11 @@
-"""The commands of docs/start.md print what it shows, on the cluster that `make run` starts."""
+"""The commands of the two tutorials print what they show, on the clusters that the pages start."""
 
 from __future__ import annotations
 
 import json
 import os
 import re
+import shlex
 import subprocess
 import sys
 from contextlib import ExitStack, contextmanager
@@ -20,13 +21,15 @@ from tests.repo.sources import ROOT
 
 pytestmark = pytest.mark.slow
 
-GUIDE = (ROOT / "docs/start.md").read_text()
+FLEET = (ROOT / "docs/start.md").read_text()
+KEYS = (ROOT / "docs/start-keys.md").read_text()
+BLOCK = re.compile(r"(?ms)^```(\w+)\n(.*?)^```")
 
 
 @contextmanager
 def terminal(command, folder, base):
     """Runs a command of a page, with the ports of the test's cluster."""
-    (export,) = re.findall(r"(?m)^export .*", GUIDE)
+    (export,) = set(re.findall(r"(?m)^export .*", FLEET + KEYS))
     script = re.sub(r":740(\d)", lambda port: f":{base + int(port[1])}", f"{export}; {command}")
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
@@ -49,6 +52,46 @@ def check_next_lines(shell, shown):
     check("".join(shell.stdout.readline() for _ in shown.splitlines()), shown)
 
 
+def run(command, shown, folder, base):
+    """Returns what the command has printed. It must fail exactly if the page shows an error."""
+    with terminal(command, folder, base) as shell:
+        printed = shell.stdout.read()
+        check(printed, shown)
+        assert shell.wait() == (1 if "Error:" in shown else 0)
+    return printed
+
+
+def count_hanging(cluster):
+    listed = cluster.run("device", "list", "--where", "desired/firmware=2.6.0", "-n", "fleet", "-o", "json")
+    return len(listed.stdout.splitlines())
+
+
+def logs_with_tracebacks(folder):
+    return [log for log in folder.glob(".holdfast/node-*/log") if "Traceback" in log.read_text()]
+
+
+def test_the_fleet_tutorial_prints_what_it_shows(tmp_path):
+    """In order and without pauses, with its file and its program."""
+    (devices,) = re.findall(r"(?m)^make demo DEVICES=(\d+)$", FLEET)
+    base = free_base_port()
+    point = None
+    with dev(tmp_path / ".holdfast", base, "--fleet", devices) as cluster:
+        cluster.said(f"{devices} devices are running")
+        for language, text in BLOCK.findall(FLEET):
+            if language == "toml":
+                (tmp_path / text.splitlines()[0].removeprefix("# ")).write_text(text)
+            if language == "python":
+                run(f"python -c {shlex.quote(text)}", "", tmp_path, base)
+            for command, shown in COMMAND.findall(text + "```"):
+                printed = run(command.replace("POINT", str(point)), shown, tmp_path, base)
+                if "--since" in printed:
+                    point = printed.split()[-1]
+                if "state aborted" in " ".join(shown.split()):
+                    assert 0 < count_hanging(cluster) <= 10, "only the canary gets the bad setting"
+        assert "SIGKILL" in cluster.said("restarting it")
+    assert logs_with_tracebacks(tmp_path) == []
+
+
 def check_readme(base):
     """Sends the JSON of its grpcurl commands by HTTP, which needs no tool."""
     readme, answer = (ROOT / "README.md").read_text(), {}
@@ -61,13 +104,13 @@ def check_readme(base):
 
 
 @pytest.mark.parametrize("system", ["this one", "an imitated macOS"])
-def test_the_commands_print_what_the_guide_shows(system, tmp_path, monkeypatch):
+def test_the_tutorial_on_keys_prints_what_it_shows(system, tmp_path, monkeypatch):
     """In order and without pauses. The watch stays open. The README shares the cluster."""
     if system != "this one":
         monkeypatch.setenv("PYTHONPATH", imitation("darwin", tmp_path)["PYTHONPATH"])
     base = free_base_port()
     with dev(tmp_path / ".holdfast", base) as cluster, ExitStack() as stack:
-        for command, shown in COMMAND.findall(GUIDE):
+        for command, shown in COMMAND.findall(KEYS):
             leader = cluster.json("shard", "list")[0]["leader"] if command.startswith("kill") else 1
             shell = stack.enter_context(terminal(command.replace("node-1", f"node-{leader}"), tmp_path, base))
             if command.startswith("holdfast watch"):
@@ -75,8 +118,8 @@ def test_the_commands_print_what_the_guide_shows(system, tmp_path, monkeypatch):
             else:
                 check(shell.stdout.read(), shown)
                 assert shell.wait() == 0
-        (later,) = re.findall(r"(?s)```text\n(.*?)```", GUIDE)
+        (later,) = re.findall(r"(?s)```text\n(.*?)```", KEYS)
         check_next_lines(watch, later)
         assert "SIGKILL" in cluster.said("restarting it")
         check_readme(base)
-    assert [log for log in tmp_path.glob(".holdfast/node-*/log") if "Traceback" in log.read_text()] == []
+    assert logs_with_tracebacks(tmp_path) == []
