@@ -97,7 +97,8 @@ def test_the_guides_work(cluster, stubs):
     """Their commands and their programs. The schema then holds on every node."""
     if not shutil.which("curl"):
         pytest.skip("curl is not installed")
-    text = "".join((programs.ROOT / f"docs/guide/{name}.md").read_text() for name in ("devices", "firmware"))
+    pages = ("guide/devices.md", "guide/firmware.md", "reference/firmware.md")
+    text = "".join((programs.ROOT / "docs" / page).read_text() for page in pages)
     (cluster.home / "guide.py").write_text("".join(re.findall("```python\n(.*?)```", text, re.DOTALL)))
     lines = ["python guide.py", *re.findall(r"^\$ (.*)", text.replace("\\\n", ""), re.MULTILINE)[1:]]
     assert "grpc-status: 0" in shell(cluster, "\n".join(lines).replace("127.0.0.1:7400", cluster.address(2)))
