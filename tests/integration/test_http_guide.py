@@ -1,4 +1,4 @@
-"""The commands of docs/clients/http.md print what it shows: curl, buf curl and a client of connect-es."""
+"""The commands of docs/clients/http.md and docs/reference/calls.md print what those pages show."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.repo.sources import ROOT
 
 pytestmark = pytest.mark.slow
 
-GUIDE = (ROOT / "docs/clients/http.md").read_text()
+GUIDE = "".join((ROOT / "docs" / page).read_text() for page in ("clients/http.md", "reference/calls.md"))
 CONSISTENCY = (ROOT / "docs/consistency.md").read_text()
 (SESSION_EXAMPLE,) = re.findall(r"(?s)```console\n\$ ORDER=.*?```", CONSISTENCY)
 

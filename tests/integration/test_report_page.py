@@ -75,7 +75,7 @@ def test_a_report_fits_a_narrow_window_and_uses_no_network(violation: Path) -> N
 
 
 def test_a_report_has_a_picture(violation: Path, tmp_path: Path) -> None:
-    """The picture in docs/clients/testing.md is made in the same way."""
+    """The picture in docs/internals/chaos.md is made in the same way."""
     target = tmp_path / "report.png"
     picture(violation, target)
 
