@@ -50,7 +50,8 @@ plugins:
 nav:
   - Overview: README.md
   - Start:
-      - Tutorial: start.md
+      - Run a fleet: start.md
+      - Keys and read levels: start-keys.md
       - Concepts: concepts.md
       - Consistency and retries: consistency.md
   - Clients:
@@ -66,6 +67,7 @@ nav:
       - Firmware and MQTT: guide/firmware.md
       - Groups: guide/groups.md
       - Rollouts: guide/rollouts.md
+      - Workers: guide/workers.md
       - Follow a table: guide/following.md
       - Caching in Python: guide/caching.md
       - Caching in Go, Java and Node.js: guide/caching-packages.md
@@ -92,7 +94,37 @@ nav:
       - Errors: reference/errors.md
       - Metrics: reference/metrics.md
       - Limits: reference/limits.md
-      - Stream protocol: reference/stream.md
+      - Fleets:
+          - Devices: reference/devices.md
+          - Firmware: reference/firmware.md
+          - Rollouts: reference/rollouts.md
+          - Files and sources: reference/importing.md
+      - Jobs:
+          - Workers: reference/workers.md
+          - Followed tables: reference/following.md
+          - Write-behind: reference/write-behind.md
+          - Change queues: reference/changes.md
+      - Clients:
+          - Client libraries: reference/clients.md
+          - gRPC and HTTP calls: reference/calls.md
+          - Stream protocol: reference/stream.md
+          - Retries, timeouts and clocks: reference/timing.md
+          - Development cluster: reference/dev.md
+      - Caches:
+          - Python and Django: reference/caching.md
+          - Python frameworks: reference/frameworks.md
+          - Spring Boot: reference/spring.md
+      - Operations:
+          - Hosts and proxies: reference/hosts.md
+          - Kubernetes: reference/kubernetes.md
+          - Access: reference/access.md
+          - Quotas and memory: reference/quotas.md
+          - Findings and events: reference/status.md
+          - Console: reference/console.md
+          - Traces and client metrics: reference/telemetry.md
+          - Backups: reference/backups.md
+          - Mirrors: reference/mirrors.md
+          - Defaults from before groups: reference/old-defaults.md
       - Python API:
           - Client: reference/api.md
           - reference/api/blocking.md

@@ -19,7 +19,7 @@ import (
 	pb "holdfast.invalid/holdfast/holdfastv1"
 )
 
-// The names of spans and metrics are listed in docs/operations/monitoring.md.
+// The names of spans and metrics are listed in docs/reference/telemetry.md.
 const (
 	scopeName       = "holdfast"
 	resultAttribute = attribute.Key("holdfast.cache.result")

@@ -1,5 +1,5 @@
 # Generated from deploy/helm/holdfast by `make manifests`.
-# Workers: docs/guide/write-behind.md. Create the secret first. Without Helm, then add this file to kustomization.yaml.
+# Workers: docs/guide/workers.md. Create the secret first. Without Helm, then add this file to kustomization.yaml.
 #   holdfast certs client worker
 #   kubectl -n holdfast create secret generic holdfast-worker \
 #     --from-file certs/ca.crt,certs/worker.crt,certs/worker.key,worker.toml,shop.password

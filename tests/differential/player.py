@@ -50,7 +50,7 @@ def mapping_of(table):
 
 
 def _name(row):
-    """The key without its prefix, by docs/guide/write-behind.md."""
+    """The key without its prefix, by docs/reference/write-behind.md."""
     parts = [
         f"{it:%Y-%m-%dT%H:%M:%SZ}" if type(it) is datetime else str(it) for it in row.table.keys[row.number]
     ]

@@ -2,7 +2,7 @@
 
 TLS has already verified the chain. `Trust.read` extracts, once, what cannot change while a connection is
 open. `identify` adds what can change: the members, the revoked keys and the time. See
-docs/operations/security.md#certificate-identities.
+docs/reference/access.md#certificate-identities.
 """
 
 from __future__ import annotations

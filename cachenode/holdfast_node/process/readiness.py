@@ -2,7 +2,7 @@
 
 Each node reports its stage, and `HostStart` joins the reports. systemd.py carries both.
 
-Invariants (docs/operations/install.md#when-the-service-has-started):
+Invariants (docs/reference/hosts.md#when-the-service-has-started):
 - A host is not ready while one of its replicas lacks entries that its group's live majority has committed.
 - A node that waits for other hosts or for an operator holds the start up only for a bounded time.
 - Progress extends the start's time limit. Nothing else does, so a start that is stuck fails.

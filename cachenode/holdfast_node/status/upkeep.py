@@ -1,6 +1,6 @@
 """Health checks for things that fill up, expire or await an operator, and have no safe automatic fix.
 
-docs/operations/monitoring.md has the complete list. None of these findings is critical, because the cluster
+docs/reference/status.md has the complete list. None of these findings is critical, because the cluster
 still serves.
 """
 

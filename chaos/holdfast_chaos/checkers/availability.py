@@ -27,7 +27,7 @@ What it cannot see: an outage of one shard while others answer.
 
 In the record: notes `fault` with `{"name": n, "phase": "begin" | "healed", "minority": bool}` and a common
 `id`, and between them notes of phase `proof`.
-Source: docs/clients/testing.md#what-is-judged; the minimal request rate of etcd's robustness tests.
+Source: docs/internals/chaos.md#what-is-judged; the minimal request rate of etcd's robustness tests.
 """
 
 from __future__ import annotations

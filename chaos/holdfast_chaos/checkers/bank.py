@@ -12,7 +12,7 @@ What it cannot see: two errors that cancel each other in the bounds of *balance*
 
 In the record: `transfer` of `{"from": a, "to": b, "amount": n}` and `read` of `{account: balance}`. The
 header's settings `accounts` and `balance` name the accounts and the initial balance of each.
-Source: Jepsen's bank workload; docs/clients/testing.md#what-is-judged.
+Source: Jepsen's bank workload; docs/internals/chaos.md#what-is-judged.
 """
 
 from __future__ import annotations

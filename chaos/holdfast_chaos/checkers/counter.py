@@ -11,7 +11,7 @@ Promise: an acknowledged addition counts exactly once. Rules:
 What it cannot see: an error within the bounds while many outcomes are unknown.
 
 In the record: `add` of a number, answered with the sum or nothing; `read` of the sum.
-Source: docs/clients/testing.md#what-is-judged; Jepsen's counter workload.
+Source: docs/internals/chaos.md#what-is-judged; Jepsen's counter workload.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ In the record, notes of the harness:
 - `disks` `{"number": n, "disks": {node: {group: {"term", "last", "terms": [[index, term]],
   "born": [term, index], "base", "retired"}}}}`: what their disks held at that moment (see
   `cluster/wal_dump.py`).
-Source: docs/clients/testing.md#what-is-judged.
+Source: docs/internals/chaos.md#what-is-judged.
 """
 
 from __future__ import annotations

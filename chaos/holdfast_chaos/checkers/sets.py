@@ -11,7 +11,7 @@ What it cannot see: elements that were acknowledged after the last LINEARIZABLE 
 then.
 
 In the record: `add` of an element, and `read` of the list of all elements.
-Source: docs/clients/testing.md#what-is-judged; Jepsen's set-full.
+Source: docs/internals/chaos.md#what-is-judged; Jepsen's set-full.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ the process would send its next request.
 An operation is a closed interval: two that share one nanosecond are concurrent. If its outcome is unknown,
 the interval never ends.
 
-Source: docs/clients/testing.md#what-is-judged; porcupine's model.go (closed intervals).
+Source: docs/internals/chaos.md#what-is-judged; porcupine's model.go (closed intervals).
 """
 
 from __future__ import annotations

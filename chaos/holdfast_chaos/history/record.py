@@ -19,7 +19,7 @@ A recorder that was killed can leave a last line without a newline. The reader d
 and without its reply an operation counts as unknown.
 
 `operation.py` joins events to operations, and `record_file.py` reads and writes files.
-Source: docs/clients/testing.md#what-is-judged; Jepsen's histories; resources/errors.edn of Maelstrom.
+Source: docs/internals/chaos.md#what-is-judged; Jepsen's histories; resources/errors.edn of Maelstrom.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ A violation is reported by a small part of the record that shows it: the checker
 that is not linearizable, then its shortest suffix that fails from any initial state, and then drops the reads
 that do not matter. Each step only weakens the constraints, so what remains is a violation by itself.
 
-Source: Herlihy & Wing 1990 (locality); docs/clients/testing.md#what-is-judged.
+Source: Herlihy & Wing 1990 (locality); docs/internals/chaos.md#what-is-judged.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Checking linearizability is a search whose work doubles with every write of unkn
 retired after a limited number of operations, or of writes with unknown outcome, and a new key takes its
 place. Every part of the key space has the same number of keys.
 
-Source: docs/clients/testing.md#what-is-judged (200 to 500 operations, about 8 unknown outcomes per key);
+Source: docs/internals/chaos.md#what-is-judged (200 to 500 operations, about 8 unknown outcomes per key);
 Jepsen's independent keys.
 """
 

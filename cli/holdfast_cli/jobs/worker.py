@@ -37,7 +37,7 @@ def _address(_ctx: click.Context, _parameter: click.Parameter, given: str | None
 
 @click.option(
     "--config", "file", type=click.Path(path_type=Path, dir_okay=False),
-    help="TOML file with destinations, described in docs/guide/write-behind.md. It is reloaded every second.",
+    help="TOML file with destinations, described in docs/guide/workers.md. It is reloaded every second.",
 )  # fmt: skip
 @click.option(
     "--database", "databases", multiple=True, metavar="[NAME=]URL",

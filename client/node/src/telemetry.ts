@@ -1,4 +1,4 @@
-// Spans and metrics for the global providers of OpenTelemetry. docs/operations/monitoring.md lists their names.
+// Spans and metrics for the global providers of OpenTelemetry. docs/reference/telemetry.md lists their names.
 import { performance } from "node:perf_hooks";
 import * as otel from "@opentelemetry/api";
 import type { Invalidations } from "./caching/invalidations";

@@ -492,7 +492,7 @@ groups:
           runbook_url: docs/operations/runbooks.md#holdfastmaintenanceunfinished
           summary: "Cluster {{ $labels.cluster }} has been waiting for an operator for 3 days ({{ $labels.kind }})"
           action: "Run holdfast cluster health, and follow its advice."
-  # These rules expect workers in the scrape job `holdfast-worker`. See docs/guide/write-behind.md.
+  # These rules expect workers in the scrape job `holdfast-worker`. See docs/guide/workers.md.
   - name: holdfast-jobs
     rules:
       - alert: HoldfastJobUnheld

@@ -1,6 +1,6 @@
 {{- if .Values.worker.enabled }}
 {{- $tls := dict "root" . "folder" "/etc/holdfast-worker" "user" "worker" "tlsSecretName" .Values.worker.tlsSecretName }}
-# Workers: docs/guide/write-behind.md. Create the secret first. Without Helm, then add this file to kustomization.yaml.
+# Workers: docs/guide/workers.md. Create the secret first. Without Helm, then add this file to kustomization.yaml.
 #   holdfast certs client worker
 #   kubectl -n holdfast create secret generic holdfast-worker \
 #     --from-file certs/ca.crt,certs/worker.crt,certs/worker.key,worker.toml,shop.password

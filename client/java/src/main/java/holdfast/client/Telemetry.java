@@ -14,7 +14,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 
-/** A client's instruments. Their names are listed in docs/operations/monitoring.md. */
+/** A client's instruments. Their names are listed in docs/reference/telemetry.md. */
 final class Telemetry {
     static final AttributeKey<String> RESULT = AttributeKey.stringKey("holdfast.cache.result");
     static final AttributeKey<String> PREFIX = AttributeKey.stringKey("holdfast.cache.prefix");
