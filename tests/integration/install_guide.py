@@ -32,6 +32,7 @@ import holdfast
 from tests.integration.process_cluster import ROOT, eventually
 
 HOSTS = {f"cache-{number}": f"10.77.0.{number}" for number in (1, 2, 3, 4)}
+UNIT_SETTINGS = "/etc/systemd/system/holdfast.service.d"
 SCP = """#!/bin/bash
 host=${{@: -1}}; host=${{host#root@}}
 exec cp -p "${{@:1:$#-1}}" {folder}/${{host%:}}/
@@ -178,6 +179,7 @@ def play(machines: Machines) -> dict[str, object]:
     assert "use the file for this host" in machines.run(wrong, three[0])
     machines.run("chmod 644 /etc/holdfast/node.key", three[0])
     assert machines.json(install[1][1][-1], three[0])["changes"] == ["/etc/holdfast/node.key"]
+    machines.run(f"grep -x AssertPathIsMountPoint=/var/lib {UNIT_SETTINGS}/*.conf", three[0])
     before = {node["id"]: node["address"] for node in machines.json("holdfast node list")}
 
     def replace() -> int:

@@ -545,6 +545,25 @@ def test_install_refuses_a_program_that_only_root_can_read(tmp_path, monkeypatch
         install._check_readable()
 
 
+def test_install_requires_the_data_disk_even_if_it_runs_again_without_it(tmp_path, monkeypatch):
+    mounted = ["/", "/var", "/var/lib/hold", "/mnt/100% data"]
+    monkeypatch.setattr(install, "_mount_points", lambda: set(map(Path, mounted)))
+    monkeypatch.setattr(install, "DISKS", tmp_path / "holdfast.service.d/disks.conf")
+    monkeypatch.setattr(install, "_write", lambda path, data, *_: [path.write_bytes(data)])
+
+    def required(data_dir):
+        install._require_disks(Path(data_dir))
+        text = install.DISKS.read_text() if install.DISKS.exists() else ""
+        return re.findall(r"(?m)^AssertPathIsMountPoint=(.*)", text)
+
+    assert required("/srv/holdfast") == []
+    mounted.append("/var/lib/holdfast")
+    assert required("/var/lib/holdfast/data") == ["/var/lib/holdfast"]
+    mounted.pop()
+    assert "/var/lib/holdfast" in required("/var/lib/holdfast/data")
+    assert "/mnt/100%% data" in required("/mnt/100% data")
+
+
 def test_init_names_the_port_of_a_node_that_has_joined_and_is_not_up():
     """Behind a firewall that passes only the first ports, no log says why. It is no seed, but counts."""
     nodes = [

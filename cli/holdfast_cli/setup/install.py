@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 import shutil
@@ -28,6 +29,12 @@ USER: Final = "holdfast"
 FOLDER: Final = Path("/etc/holdfast")
 STATE: Final = Path("/var/lib/holdfast")
 UNIT: Final = Path("/etc/systemd/system/holdfast.service")
+DISKS: Final = Path("/etc/systemd/system/holdfast.service.d/disks.conf")
+_DISKS_HEAD: Final = """\
+# Written by `holdfast node install`. Without its data disk, a node would join its cluster as a new one.
+# If you move the data off a disk, delete its line and run `systemctl daemon-reload`.
+[Unit]
+"""
 _PROGRAM: Final = "/opt/holdfast/bin/holdfast"
 """The program path in the bundled unit file, which `install` replaces with the real one."""
 _CAUSE_LINES_MAX: Final = 10
@@ -41,7 +48,7 @@ def install(options: Options, file: Path, replace: bool) -> None:
 
     The command creates the user holdfast, the files in /etc/holdfast and the systemd unit holdfast.service. A
     node without data then joins its cluster, or waits for `holdfast cluster init`. If a node cannot start,
-    the command fails.
+    the command fails. If the data is on a separate disk, the service starts only while that disk is mounted.
 
     It is safe to run again: it keeps the data and your node.toml, and does not restart a running node. A
     running node picks up new certificates automatically.
@@ -66,6 +73,7 @@ def install(options: Options, file: Path, replace: bool) -> None:
     program = Path(sys.executable).with_name("holdfast")
     command = str(program) if program.exists() else f"{sys.executable} -m holdfast_cli"
     changed += _write(UNIT, unit.replace(_PROGRAM, command).encode(), 0o644, "root")
+    changed += _require_disks(_data_dir())
     _run("systemctl", "daemon-reload")
     status = _start_service()
     done = f"changed: {', '.join(changed)}" if changed else "no change: this was already the case"
@@ -80,6 +88,37 @@ def install(options: Options, file: Path, replace: bool) -> None:
         print_notes(
             options, "a node that was running uses the new node.toml after `systemctl restart holdfast`"
         )
+
+
+def _data_dir() -> Path:
+    from holdfast_node.config import load
+
+    return load(FOLDER / host_file.CONFIG).data_dir.resolve()
+
+
+def _require_disks(data_dir: Path) -> list[str]:
+    """Makes the service start only while the disk of `data_dir` is mounted, and returns what has changed.
+
+    The unit's RequiresMountsFor covers only the disks in /etc/fstab. Earlier lines are kept, because the disk
+    may be missing right now.
+    """
+    mount_points = _mount_points()
+    disk = next((path for path in (data_dir, *data_dir.parents) if path in mount_points), None)
+    if disk is None or disk == Path("/"):
+        return []
+    text = DISKS.read_text(encoding="utf-8") if DISKS.exists() else _DISKS_HEAD
+    line = f"AssertPathIsMountPoint={disk}".replace("%", "%%")
+    if line in text.splitlines():
+        return []
+    DISKS.parent.mkdir(exist_ok=True)
+    DISKS.parent.chmod(0o755)  # regardless of the umask
+    return _write(DISKS, f"{text.rstrip()}\n{line}\n".encode(), 0o644, "root")
+
+
+def _mount_points() -> set[Path]:
+    """Returns what systemd counts as mount points. `os.path.ismount` differs for Btrfs and bind mounts."""
+    listed = json.loads(_run("findmnt", "--json", "--list", "--output=TARGET"))
+    return {Path(each["target"]) for each in listed["filesystems"]}
 
 
 def _start_service() -> str:
