@@ -56,10 +56,24 @@ def test_a_node_without_client_certificates_is_insecure_while_rights_are_off(clu
     assert (signs(second), open_nodes()) == ((False, False), [])
     assert whole_log(second).count("node.insecure") == 1, "at its first start"
 
-    given = {"HOLDFAST_TOKEN": cluster.token, **variables(cluster.tls._asdict())}
-    done = CliRunner().invoke(root, ["auth", "disable", "--endpoints", first.address], env=given)
+    def restart_second(flags):
+        second.stop()
+        second.flags = flags
+        second.start()
+        cluster.wait_ready()
+        all_connected(cluster)
+
+    assert "node 2 does not require a client certificate" in cluster.run("auth disable", status=3)["error"]
+    assert cluster.run("auth status")["enabled"]
+
+    reachable = second.flags
+    restart_second(reachable[:-2])
+    cluster.run("auth disable")
     try:
         cluster.settle()
+        restart_second(reachable)
+        given = variables(cluster.tls._asdict())
+        done = CliRunner().invoke(root, ["auth", "status", "--endpoints", first.address], env=given)
         assert "do not require a client certificate: 2." in done.stderr
         assert (signs(first), signs(second), open_nodes()) == ((False, False), (True, True), [2])
         assert whole_log(second).count("node.insecure") == 2

@@ -273,6 +273,7 @@ class NodeStats:
             tls=config.tls_mode,
             insecure=self._is_insecure,
             keys=self._tls.own.keys if self._tls else (),
+            admits_strangers=self._admits_strangers,
         )
 
     def _other(self, entry: NodeMetadata, offsets: Mapping[int, int]) -> NodeView:
@@ -293,6 +294,7 @@ class NodeStats:
             insecure=hello is not None
             and (hello.insecure or (hello.admits_strangers and self._authorizer.is_off)),
             keys=certificate.keys if certificate else (),
+            admits_strangers=hello is not None and hello.admits_strangers,
         )
 
     async def transfer(self, group: int, to_node: int | None, timeout_s: float) -> int:

@@ -55,7 +55,8 @@ def enable(options: Options) -> None:
 def disable(options: Options) -> None:
     """Turns access control off. Users, roles and tokens are kept.
 
-    A node with `tls.require_client_cert = false` is then open to anyone, so change that setting first.
+    It is refused while a node that other machines can reach has `tls.require_client_cert = false`, because
+    that node would be open to anyone.
     """
     change(
         options,

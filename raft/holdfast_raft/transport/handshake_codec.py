@@ -36,7 +36,7 @@ class Hello(NamedTuple):
         program_level: The highest feature level that the sender's program knows.
         tls, insecure: The sender's TLS mode, and whether it accepts plaintext from other machines. Both are
             for display.
-        admits_strangers: Whether other machines can connect to the sender without a certificate, for display.
+        admits_strangers: Whether other machines can connect to the sender without a certificate.
     """
 
     cluster_id: str

@@ -81,6 +81,16 @@ class AccessWriter:
                 )
                 raise error(Reason.CONDITION_FAILED, message)
 
+    def check_certificates_required(self) -> None:
+        """Raises HoldfastError if only access control keeps strangers out of a node."""
+        for node in self.nodes():
+            if node.admits_strangers:
+                message = (
+                    f"node {node.id} does not require a client certificate, so anyone could read and change"
+                    " everything: first set tls.require_client_cert = true on all nodes, and restart them"
+                )
+                raise error(Reason.CONDITION_FAILED, message)
+
     def check_unused(self, revoked: Revoked, hosts: Collection[str] = ()) -> None:
         """Raises HoldfastError if the revocation would or might lock out a member.
 
@@ -172,6 +182,8 @@ class AccessService:
             fields = _CHANGES[name](change, request)
             if name == "EnableAccess":
                 self._writer.check_nodes(need_tls=True)
+            if name == "DisableAccess" and change.rows:
+                self._writer.check_certificates_required()
             if name == "RevokeCertificate" and change.rows:
                 self._writer.check_unused(Revoked([fields["revocation"]]), set(request.hosts))
             change.finish(by_token=bool(leading.call.caller.claim.token_id))

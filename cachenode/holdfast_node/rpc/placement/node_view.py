@@ -12,6 +12,7 @@ class NodeView(NamedTuple):
         program_level: The highest feature level that the node's program knows, or None if the two nodes have
             not been connected.
         keys: The keys of the certificate that the node last presented, and of its CAs.
+        admits_strangers: Whether other machines can connect to the node without a certificate.
     """
 
     id: int
@@ -26,3 +27,4 @@ class NodeView(NamedTuple):
     tls: str = ""
     insecure: bool = False
     keys: tuple[str, ...] = ()
+    admits_strangers: bool = False
