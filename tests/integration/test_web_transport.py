@@ -219,6 +219,20 @@ def test_an_operator_can_count_the_refusals(open_node):
     assert refusals() == before + 1
 
 
+def test_only_scrapers_read_the_metrics_under_a_foreign_name(open_node):
+    """A web page can make its own name resolve to the node."""
+
+    def status(host, headers):
+        url = f"http://{open_node.http}/metrics"
+        return httpx.get(url, headers={"host": host, **headers}, trust_env=False).status_code
+
+    browser = {"accept-language": "en"}
+    assert status("other.example:7402", browser) == 403
+    assert status("other.example:7402", {}) == 200
+    for host in (open_node.http, "localhost:7402", "CACHE.example:7402"):
+        assert status(host, browser) == 200
+
+
 @pytest.mark.parametrize("name", ["https://cache.example", "cache.example:443", "*"])
 def test_web_hosts_takes_only_names(tmp_path, name):
     """Anything else would never match."""

@@ -128,7 +128,7 @@ def _objection(request: Request, is_own: Callable[[str], bool]) -> Refusal | Non
     """
     headers = request.headers
     host = headers.get("host", "").lower()
-    if host and not _is_allowed(host, is_own):  # a browser always sends one
+    if host and not is_allowed_host(host, is_own):  # a browser always sends one
         return forbidden(
             f"{host[:100]!r} is not a name of this node: use its address, or add it to web.hosts"
         )
@@ -151,7 +151,7 @@ def _is_from_other_site(request: Request, host: str, is_own: Callable[[str], boo
     site, origin = request.headers.get("sec-fetch-site"), request.headers.get("origin")
     if origin is not None and (authority := origin.lower().partition("://")[2] or origin) != host:
         # A proxy may have changed Host. Then the browser must confirm the origin, and its name must be known.
-        return site != "same-origin" or not _is_allowed(authority, is_own)
+        return site != "same-origin" or not is_allowed_host(authority, is_own)
     return site not in (None, "same-origin", "none")
 
 
@@ -172,7 +172,7 @@ def _is_link_to_console(request: Request) -> bool:
     return is_navigation and request.path in files.ENTRANCES
 
 
-def _is_allowed(authority: str, is_own: Callable[[str], bool]) -> bool:
+def is_allowed_host(authority: str, is_own: Callable[[str], bool]) -> bool:
     """Returns whether the authority is an IP address, localhost or one of this node's names.
 
     Another site can make its own name resolve to this node, but cannot take over an IP address or localhost.
