@@ -80,7 +80,7 @@ def test_a_retired_device_cannot_return_until_it_is_let_in_again(cluster):
         with pytest.raises(holdfast.HoldfastError, match="revoked"):
             device.devices.sync("old", reported={"a": 1})
     assert state(cluster, "old") == (True, False)
-    cluster.run("certs unrevoke --device old")
+    assert "earlier tokens and certificates work again" in said(cluster, "certs unrevoke --device old")
     with cluster.connect(token, namespace="fleet") as device:
         device.devices.sync("old", reported={"a": 1})
 

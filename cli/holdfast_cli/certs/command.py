@@ -346,10 +346,14 @@ def revoked(options: Options) -> None:
 def unrevoke(options: Options, certificate: str | None, device: str | None, folder: Path) -> None:
     """Undoes the revocation of one key, or of a device."""
     request = pb.UnrevokeCertificateRequest(key=_parse_target(certificate, device)[0].key)
-    what = f"the key {request.key}" if device is None else f"device {device!r}"
-    undone = change(
-        options, lambda admin: admin.unrevoke_certificate(request), f"{what} is no longer revoked"
-    )
+    if device is None:
+        done = f"the key {request.key} is no longer revoked: the credentials that it covered work again"
+    else:
+        done = (
+            f"device {device!r} is no longer revoked: its earlier tokens and certificates work again, unless"
+            " they have expired or are revoked individually"
+        )
+    undone = change(options, lambda admin: admin.unrevoke_certificate(request), done)
     revocations.forget(options, undone, revocations.folder_of(certificate or "", folder))
 
 
