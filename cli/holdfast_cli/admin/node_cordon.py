@@ -33,6 +33,7 @@ from holdfast_cli.parameters import MILLISECONDS
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
+    from holdfast._shared.status.overview import Overview
     from holdfast.v1.placement_pb2 import CordonHostRequest, CordonHostResponse, Node, SetNodeRequest
 
 _CORDON = """
@@ -56,6 +57,8 @@ $ holdfast node uncordon 3
 
 CORDON_MS: Final = 10 * 60_000
 """The default duration of a cordon. To take a node out of service for longer, drain it."""
+DOWN_S_MAX: Final = CORDON_MS / 1000
+"""How long `uncordon` waits for a node that is down, unless its cordon lasts longer."""
 SETTLE_S: Final = 5.0
 """How long a refused cordon is retried, so that an election or brief lag does not fail it."""
 RETRY_PAUSE_S: Final = 0.3
@@ -201,7 +204,8 @@ def uncordon(options: Options, node: int | str, wait: bool | None, dry_run: bool
     """Ends a cordon or a drain, so that a node, or all nodes of a host, get replicas again.
 
     If NODE is a host or HOST:PORT, the command first waits until its nodes serve all their replicas and have
-    caught up. In a rolling restart, you can then restart the next host.
+    caught up. In a rolling restart, you can then restart the next host. The command fails, and changes
+    nothing, if a node stays down for 10 minutes and its cordon has expired.
     """
     if (isinstance(node, str) if wait is None else wait) and not dry_run:
         continues = f"nothing was changed; `holdfast node uncordon {node} --wait` waits again"
@@ -229,11 +233,27 @@ def uncordon(options: Options, node: int | str, wait: bool | None, dry_run: bool
 async def _wait_until_back(admin: Connection, node: int | str) -> None:
     readiness = Readiness()
     advice = f"to let the planner replace nodes that will not return: holdfast node uncordon {node} --no-wait"
+    last_up: dict[int, float] = {}
+
+    def check_returning(overview: Overview, member: Node) -> None:
+        now = time.monotonic()
+        why = readiness.why_unready(overview, member.id, groups=())
+        if not why or member.id not in last_up:
+            last_up[member.id] = now
+        elif now - last_up[member.id] >= DOWN_S_MAX and member.cordoned_until_ms <= 1000 * time.time():
+            raise CommandError(
+                f"node {member.id} {why} after {age_text(now - last_up[member.id])}; nothing was changed."
+                " Repair or replace it before you restart another host",
+                EXIT_REFUSED,
+            )
 
     async def read() -> Step:
         overview = await survey.overview(admin, with_disks=True)
         hosts.check_placed(overview.nodes)
         own = {node} if isinstance(node, int) else {each.id for each in hosts.named(node, overview.nodes)}
+        for member in overview.nodes:
+            if member.id in own and not (member.replaced or member.expected):
+                check_returning(overview, member)
         missing = list(readiness.missing(overview, own))
         text = first_few(missing, "; ") or "ready"
         return Step(len(own) - len(missing), len(own), text, not missing, [advice] if missing else [])

@@ -207,6 +207,20 @@ def test_uncordon_waits_for_what_was_committed_when_it_began(overviews):
     assert result.exit_code == 0
 
 
+@pytest.mark.parametrize(("cordoned_until_ms", "exit_code"), [(0, 3), (FOREVER_MS, 0)])
+def test_uncordon_gives_up_on_a_node_that_stays_down_beyond_its_cordon(
+    cordoned_until_ms, exit_code, overviews, monkeypatch
+):
+    monkeypatch.setattr(node_cordon, "DOWN_S_MAX", 0)
+    down = overview({4: {"state": "STATE_DOWN", "cordoned_until_ms": cordoned_until_ms}})
+    overviews[:] = [down, down, overview()]
+
+    result = run(service := cluster(), "node uncordon cache-3")
+
+    assert result.exit_code == exit_code
+    assert bool(changes_at(service)) == (exit_code == 0)
+
+
 @pytest.mark.parametrize("words", ["cache-3 --no-wait", "4"])
 def test_a_node_that_is_down_can_be_uncordoned(words, overviews):
     overviews[:] = [overview({4: {"state": "STATE_DOWN"}})]
