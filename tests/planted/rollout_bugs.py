@@ -57,7 +57,7 @@ _IN_ANY_RUN = (
         "A field that is set by hand stays the rollout's.",
         _DESIGN,
         "A field is set by hand before an undo.",
-        (Edit(_LAYERS, "= list(paths), untried", "= list(paths)[:0], untried"),),
+        (Edit(_LAYERS, "lost = list(paths)", "lost = list(paths)[:0]"),),
     ),
     Bug(
         "rollout-step-given-twice",
@@ -121,8 +121,8 @@ _WITH_ROWS = (
         (
             Edit(
                 _SETTINGS,
-                "self.notes.unset = True, []",
-                "self.notes.unset = True, self._default_paths(self.rules())",
+                "self._has_row = True\n        self.notes.unset = []",
+                "self._has_row, self.notes.unset = True, self._default_paths(self.rules())",
             ),
         ),
     ),
@@ -139,8 +139,9 @@ _WITH_ROWS = (
             ),
             Edit(
                 _SETTINGS,
-                "record.row_deleted if self._has_row else rows.is_deleted(record)",
-                "record is rows",
+                "if self._has_row:\n            return record.row_deleted\n"
+                "        return rows.is_deleted(record)",
+                "return record is rows",
             ),
         ),
     ),

@@ -85,7 +85,7 @@ def _small_parts(monkeypatch):
     monkeypatch.setattr(postings, "CHUNK_BYTES_MAX", 128)
     monkeypatch.setattr(shard_index, "BUILD_KEYS", 5)
     monkeypatch.setattr(shard_index, "HASHED_STEM_BYTES", 1)  # so that places share their stems
-    monkeypatch.setattr(counters, "GROUPS_MAX", 12)
+    monkeypatch.setattr(counters, "BUCKETS_MAX", 12)
 
 
 def run(seed, units):

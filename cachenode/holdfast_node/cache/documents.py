@@ -33,7 +33,9 @@ def refusal(space: Keyspace, op: Op, old: bytes, new: bytes | None) -> OpResult 
     if not _protects(space):
         return None
     if new is not None and not _is_document(op, new):
-        return _WOULD_DESTROY if record_in(old[HEADER_BYTES:]) else None
+        if not record_in(old[HEADER_BYTES:]):
+            return None
+        return _WOULD_DESTROY
     table = space.policy.device_rules.table
     is_removal = new is None or HEADER.unpack_from(new)[2] > 0
     if table is None or not is_removal or not op.key.startswith(table.prefix.encode(), space.key_offset):

@@ -38,7 +38,9 @@ class Update(NamedTuple):
     def between(cls, old: Groups, new: Groups) -> Update:
         """Returns the update for `old`, which names the unchanged rules only if others are dropped."""
         update = cls.since(old.revision, new)
-        return update._replace(kept=None) if old.by_name.keys() <= new.by_name.keys() else update
+        if old.by_name.keys() <= new.by_name.keys():
+            return update._replace(kept=None)
+        return update
 
     def applied_to(self, old: Groups) -> Groups:
         """Returns the updated copy, or `old` if it is as new already, or too old for this update."""
@@ -47,20 +49,26 @@ class Update(NamedTuple):
         if not fits or old.revision >= self.changed.revision:
             return old
         known = old.by_name
-        rules = {name: known[name] for name in (known if self.kept is None else self.kept) if name in known}
+        kept = known if self.kept is None else self.kept
+        rules = {name: known[name] for name in kept if name in known}
         for rule in self.changed.rules:
-            rules[rule.name] = rule if rule.revision > old.revision else known.get(rule.name, rule)
+            if rule.revision > old.revision:
+                rules[rule.name] = rule
+            else:
+                rules[rule.name] = known.get(rule.name, rule)
         ordered = tuple(rules[name] for name in sorted(rules))
         return Groups(ordered, self.changed.revision, self.changed.is_adopted)
 
     def message(self) -> pb.GroupRulesUpdate:
-        changed, prunes = self.changed.message(), self.kept is not None
+        changed = self.changed.message()
+        prunes = self.kept is not None
         return pb.GroupRulesUpdate(base=self.base, changed=changed, prunes=prunes, kept=self.kept)
 
     @classmethod
     def of(cls, message: pb.GroupRulesUpdate) -> Update:
         """Raises ValueError if a change has an unknown state."""
-        return cls(message.base, Groups.of(message.changed), tuple(message.kept) if message.prunes else None)
+        kept = tuple(message.kept) if message.prunes else None
+        return cls(message.base, Groups.of(message.changed), kept)
 
 
 def parts_of(groups: Groups) -> Iterator[pb.GroupRules]:
@@ -70,7 +78,8 @@ def parts_of(groups: Groups) -> Iterator[pb.GroupRules]:
     for rule in groups.rules:
         if rules and size + rule.size > CHUNK_BYTES_MAX:
             yield Groups(tuple(rules), groups.revision, groups.is_adopted).message()
-            rules, size = [], 0
+            rules = []
+            size = 0
         rules.append(rule)
         size += rule.size
     if groups.revision:

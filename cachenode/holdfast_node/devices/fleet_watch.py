@@ -65,21 +65,25 @@ class _Fleet:
     """Turns the responses of WatchPrefix into those of WatchFleet."""
 
     def __init__(self, point: str, now: Callable[[], float]) -> None:
-        self._point, self._now = point, now
+        self._point = point
+        self._now = now
         self._sent_at = -math.inf
 
     async def responses(self, point: bytes, batches: Sequence[Events]) -> AsyncIterator[bytes]:
-        changes, size = list[bytes](), 0
+        changes = list[bytes]()
+        size = 0
         for events in batches:
             await _convert(events)
             for change in filter(None, events.rewritten):
                 if size >= RESPONSE_BYTES:  # This keeps the earlier point, because more changes follow.
                     yield self._response(changes)
-                    changes, size = [], 0
+                    changes = []
+                    size = 0
                 changes.append(change)
                 size += len(change)
         if changes or self._now() - self._sent_at >= QUIET_S:
-            self._point, self._sent_at = base64.b64encode(point).decode(), self._now()
+            self._point = base64.b64encode(point).decode()
+            self._sent_at = self._now()
             yield self._response(changes)
 
     def _response(self, changes: list[bytes]) -> bytes:
@@ -95,7 +99,8 @@ async def _convert(events: Events) -> None:
     while len(events.rewritten) < len(events.encoded):
         data = events.encoded[len(events.rewritten)]
         events.rewritten.append(_change_field(cache_pb2.Event.FromString(data)))
-        if (examined := examined + len(data)) >= SLICE_BYTES:
+        examined = examined + len(data)
+        if examined >= SLICE_BYTES:
             examined = 0
             await asyncio.sleep(0)
 
@@ -107,4 +112,6 @@ def _change_field(event: cache_pb2.Event) -> bytes:
     before = event.previous if event.HasField("previous") else None
     after = event.value if event.kind == cache_pb2.Event.KIND_PUT else None
     change = change_of(event.key, before, after, event.revision)
-    return pb.DevicesWatchFleetResponse(changes=[change]).SerializeToString() if change else b""
+    if not change:
+        return b""
+    return pb.DevicesWatchFleetResponse(changes=[change]).SerializeToString()

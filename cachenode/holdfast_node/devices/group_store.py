@@ -35,7 +35,9 @@ class GroupKeeper:
     """The handlers of holdfast.v1.GroupStore, and this node's calls of them. They raise HoldfastError."""
 
     def __init__(self, context: NodeContext, core: NodeCore, leader: LeaderCalls) -> None:
-        self._context, self._core, self._leader = context, core, leader
+        self._context = context
+        self._core = core
+        self._leader = leader
 
     def methods(self) -> list[Method]:
         handlers = {"Get": self._leader.handler(self._get), "Edit": self._leader.handler(self._edit)}
@@ -51,18 +53,23 @@ class GroupKeeper:
         update = Update.of(response.update)
         self._core.update_groups(namespace, update)
         latest = self._core.groups.of(namespace)
-        return latest if latest.revision >= update.changed.revision else update.applied_to(known)
+        if latest.revision >= update.changed.revision:
+            return latest
+        return update.applied_to(known)
 
     def home_of(self, namespace: str) -> int | None:
         space = self._core.namespaces.get(namespace)
-        return space.home if space else None
+        if not space:
+            return None
+        return space.home
 
     async def edit(self, request: pb.GroupStoreEditRequest, call: Call) -> bool:
         response: pb.GroupStoreEditResponse = await self._ask(self._edit, request, call)
         return response.is_current
 
     async def _ask(self, act: LeaderAction, request: Any, call: Call) -> Any:
-        context, now = self._context, self._context.now()
+        context = self._context
+        now = self._context.now()
         if now >= call.deadline:
             raise error(Reason.DEADLINE, "the deadline passed before the call had finished")
         caller = Caller(context.authorizer, OWN_CREDENTIALS, context.is_node_proof)
@@ -94,7 +101,8 @@ class GroupKeeper:
             rules = tuple(map(GroupRule.of, request.rules))
         except ValueError:
             raise invalid("rules", "a change has an unknown state") from None
-        if refusal := group_rules.rules_refusal(rules):
+        refusal = group_rules.rules_refusal(rules)
+        if refusal:
             raise convert.refusal(refusal)
         if not groups.is_current(rules):
             return pb.GroupStoreEditResponse(is_current=False)
@@ -103,7 +111,8 @@ class GroupKeeper:
         return pb.GroupStoreEditResponse(is_current=answer.changed)
 
     def _namespace(self, leading: Leading, name: str) -> Namespace:
-        if (space := leading.state.namespaces.get(name)) is None:
+        space = leading.state.namespaces.get(name)
+        if space is None:
             raise self._context.routing.unknown_namespace(name)
         return space
 
@@ -122,7 +131,9 @@ class ClusterGroupStore:
     """Implements `holdfast._shared.documents.groups.GroupStore`, for a call that has been authorized."""
 
     def __init__(self, keeper: GroupKeeper, namespace: str, call: Call) -> None:
-        self._keeper, self._namespace, self._call = keeper, namespace, call
+        self._keeper = keeper
+        self._namespace = namespace
+        self._call = call
         self._home = keeper.home_of(namespace)
 
     async def read(self) -> Groups:

@@ -42,7 +42,8 @@ def device_guards(core: NodeCore, store_of: Callable[[str, Call], ClusterStore])
 
 
 async def _create_namespace(proceed: Handler, request: CreateNamespaceRequest, call: Call) -> Any:
-    if paths := request.namespace.indexed_paths:
+    paths = request.namespace.indexed_paths
+    if paths:
         paths[:] = indexed_paths.checked(paths, "namespace.indexed_paths")
     return await proceed(request, call)
 
@@ -54,7 +55,8 @@ async def _set_namespace(
     request: SetNamespaceRequest,
     call: Call,
 ) -> Any:
-    if paths := request.indexed_paths.paths:
+    paths = request.indexed_paths.paths
+    if paths:
         paths[:] = indexed_paths.checked(paths, "indexed_paths")
     space = core.namespaces.get(request.name)
     if request.eviction not in _KEEPING and space and not space.eviction.evicts and not call.is_forwarded:

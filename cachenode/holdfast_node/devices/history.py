@@ -17,7 +17,8 @@ from holdfast_node.limits import MIB
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.methods import Handler
 
-CHANGES_DEFAULT, CHANGES_MAX = 100, 1000
+CHANGES_DEFAULT = 100
+CHANGES_MAX = 1000
 WRITES_PER_TURN: Final = 20
 
 
@@ -37,10 +38,12 @@ async def device_history(
     stamped = {name: _stamped(getattr(current.document, name)) for name in sections}
     key = cache.Key(namespace=request.namespace, key=request.device.encode())
     writes = {}
-    for name in [request.section] if request.section else SECTIONS:
+    asked_sections = [request.section] if request.section else SECTIONS
+    for name in asked_sections:
         asked = cache.HistoryRequest(key=key, limit=history.WRITES_MAX, device_section=name)
         writes[name] = [*map(_write, (await key_history(asked, call)).changes)]
-    response, size = pb.DevicesHistoryResponse(), 0
+    response = pb.DevicesHistoryResponse()
+    size = 0
     for count, changes in enumerate(history.rows(request.device, writes, stamped), 1):
         for change in changes:
             if len(response.changes) >= (request.limit or CHANGES_DEFAULT) or size >= MIB:
@@ -48,7 +51,10 @@ async def device_history(
                 return response
             texts = {name: patches.dumps(change[name]) for name in ("value", "previous") if name in change}
             size += response.changes.add(**change | texts).ByteSize()
-        await (store.make_way(0) if count % WRITES_PER_TURN else store.take_turn())
+        if count % WRITES_PER_TURN:
+            await store.make_way(0)
+        else:
+            await store.take_turn()
     return response
 
 

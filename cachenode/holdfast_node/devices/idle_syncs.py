@@ -24,14 +24,16 @@ class IdleSyncs:
     """Serves syncs that have arrived together, `waited_s` ago. It must not outlast one callback."""
 
     def __init__(self, home: Home, waited_s: float) -> None:
-        self._home, self._waited_ms = home, int(1000 * waited_s)
+        self._home = home
+        self._waited_ms = int(1000 * waited_s)
         self._takes_contacts: dict[Shard, bool] = {}
 
     def response(
         self, op: Op, request: DevicesSyncRequest, result: OpResult, stamp_ms: int, shard: Shard
     ) -> bytes | None:
         """Returns the encoded DevicesSyncResponse, or None if the sync must be computed."""
-        value, is_late = result.value, 0 < op.not_after < stamp_ms
+        value = result.value
+        is_late = 0 < op.not_after < stamp_ms
         if not value or len(value) > DOCUMENT_BYTES_MAX or is_late or shard.lacks_groups:
             return None
         since = request.since

@@ -33,7 +33,8 @@ def options_of(request: pb.DevicesGetRequest, context: NodeContext) -> RequestSp
         messages.check_token_size(encoded)
         token = messages.token_of(encoded, context.cluster_id, context.incarnation)
         if not (token.entries or types_pb2.Token.FromString(encoded).cluster_id):
-            level, encoded = Level.LINEARIZABLE, b""
+            level = Level.LINEARIZABLE
+            encoded = b""
     options = cache_pb2.Get(level=types_pb2.Level.ValueType(level), bound_ms=bound_ms)
     return for_gets(request.namespace, options, encoded)
 

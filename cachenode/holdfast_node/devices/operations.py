@@ -51,13 +51,10 @@ def check(field: str, request: Any, batch: Batch, *, is_recorded: bool) -> None:
         raise invalid(field, "is internal: call Rollouts")
     if field == "get_device" and request.token:
         raise invalid("token", "must be absent on a stream: set the token of the frame")
-    if (
-        field != "get_device"
-        and batch.session
-        and not is_recorded
-        and (lacking := repeats.lacking_field(request))
-    ):
-        raise invalid(lacking, "is required in a session, so that a retry counts once")
+    if field != "get_device" and batch.session and not is_recorded:
+        lacking = repeats.lacking_field(request)
+        if lacking:
+            raise invalid(lacking, "is required in a session, so that a retry counts once")
     checks.check_request(request)
 
 
@@ -69,10 +66,12 @@ def _of_one_attempt(kind: Any) -> list[str]:
 def check_of(field: str, request: Any) -> int:
     """Returns a checksum of a request that is the same for all its attempts."""
     same = request
-    for name in _of_one_attempt(kind := request.__class__):
+    kind = request.__class__
+    for name in _of_one_attempt(kind):
         if getattr(request, name):
             if same is request:
-                (same := kind()).CopyFrom(request)
+                same = kind()
+                same.CopyFrom(request)
             same.ClearField(name)
     return zlib.crc32(field.encode() + same.SerializeToString())
 
@@ -89,18 +88,21 @@ def write_of_draft(
 ) -> tuple[bytes, Op]:
     """Returns the write of a device call, encoded and decoded. `check` counts only with an answer."""
     try:
-        if isinstance(swap := draft.change, Swap) and not reserve:
+        swap = draft.change
+        if isinstance(swap, Swap) and not reserve:
             write = Op(
                 call.sequence, COMPARE_AND_SET, call.key, not_after, check, swap.value, 0, swap.revision,
                 ends_with_revision=True, answer=answer, groups_revision=groups_revision,
             )  # fmt: skip
             return encode_document_write(write, draft.document.device.encode())
         operation = draft.operation()
-        operation.sequence, operation.not_after_ms = call.sequence, not_after
+        operation.sequence = call.sequence
+        operation.not_after_ms = not_after
         if reserve:
             operation.compare_and_set.reserve = reserve
         if answer:
-            operation.answer.check, operation.answer.result = check, answer
+            operation.answer.check = check
+            operation.answer.result = answer
         data = operation.SerializeToString()
         return data, replace(decode_operation(data, units), groups_revision=groups_revision)
     except DecodeError as refusal:

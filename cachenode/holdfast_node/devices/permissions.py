@@ -20,7 +20,8 @@ def authorize(caller: Caller, namespace: str, method: str, request: Any) -> bool
     act = f"Devices/{method}"
     grants = caller.grants(act)
     named = getattr(request, "selection", request)
-    permissions, name = grants.to_keys(namespace), getattr(named, "device", getattr(named, "prefix", ""))
+    permissions = grants.to_keys(namespace)
+    name = getattr(named, "device", getattr(named, "prefix", ""))
     may_read, may_write = (name.encode().startswith(prefixes) for prefixes in permissions)
     is_permitted = {
         "Get": may_read and (may_write or not getattr(request, "fetch", False)),
@@ -40,7 +41,9 @@ def authorize(caller: Caller, namespace: str, method: str, request: Any) -> bool
     if is_permitted:
         return False
     is_own = name == grants.device and grants.is_device_in(namespace)
-    field = _field_denied_to_device(method, request) if is_own else "device"
+    field = "device"
+    if is_own:
+        field = _field_denied_to_device(method, request)
     if not field:
         return True
     target = logged_device(name) if name else "all devices"

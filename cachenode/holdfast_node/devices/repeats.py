@@ -40,14 +40,18 @@ def lacking_field(request: Any) -> str:
     """Returns the field that the request would need to be safe to retry, or '' if it is safe."""
     match request:
         case pb.DevicesDeleteRequest():
-            return "" if request.created_ms else "created_ms"
+            if request.created_ms:
+                return ""
+            return "created_ms"
         case pb.DevicesSyncRequest():
             is_harmless = not request.reported
         case pb.DevicesUpdateRequest():
             is_harmless = request.HasField("connection")  # Connection notes are numbered.
         case _:
             is_harmless = request.dry_run
-    return "" if is_harmless or request.request_id else "request_id"
+    if is_harmless or request.request_id:
+        return ""
+    return "request_id"
 
 
 def spec_of(request: Any, call: Call) -> RequestSpec:
@@ -55,7 +59,8 @@ def spec_of(request: Any, call: Call) -> RequestSpec:
 
     A Sync uses the key as its request id, because a fleet would exceed the rate at which shards record keys.
     """
-    if not (key := call.idempotency_key):
+    key = call.idempotency_key
+    if not key:
         return RequestSpec(request.namespace, operation_of(request))
     # Any attempt may be a retry that has overtaken the first, so it is recorded like one.
     if isinstance(request, pb.DevicesUpdateRequest | pb.DevicesSyncRequest):
@@ -67,7 +72,8 @@ def spec_of(request: Any, call: Call) -> RequestSpec:
         return with_idempotency_key(spec, call, request.device.encode())
     if not request.request_id:
         request.request_id = hashlib.blake2s(key.encode(), digest_size=8).hexdigest()
-        request.waited_ms = ASSUMED_WAIT_MS if call.is_repeated else request.waited_ms
+        if call.is_repeated:
+            request.waited_ms = ASSUMED_WAIT_MS
     return RequestSpec(request.namespace, operation_of(request))
 
 
@@ -76,14 +82,16 @@ def accept(request: Any) -> None:
 
     Raises INVALID if the request is not safe to retry.
     """
-    if field := lacking_field(request):
+    field = lacking_field(request)
+    if field:
         why = (
             "the gRPC client is retrying this write automatically, and an earlier attempt may have taken"
             " effect"
         )
         raise messages.invalid(field, f"is needed: {why}").under(Outcome.UNKNOWN)
     if isinstance(request, pb.DevicesUpdateRequest | pb.DevicesSyncRequest) and request.request_id:
-        request.waited_ms, request.first_attempt = max(request.waited_ms, ASSUMED_WAIT_MS), False
+        request.waited_ms = max(request.waited_ms, ASSUMED_WAIT_MS)
+        request.first_attempt = False
 
 
 def status_of(request: Any, call: Call, error: HoldfastError) -> StatusError:
@@ -96,4 +104,7 @@ def status_of(request: Any, call: Call, error: HoldfastError) -> StatusError:
 
 def finish(request: Any, call: Call, done: Done, outcome: bytes | Exception) -> None:
     """Passes a write's outcome to `done`, after converting a HoldfastError to its status."""
-    done(status_of(request, call, outcome) if isinstance(outcome, HoldfastError) else outcome)
+    if isinstance(outcome, HoldfastError):
+        done(status_of(request, call, outcome))
+    else:
+        done(outcome)

@@ -39,7 +39,8 @@ def _check_administers(caller: Caller, namespace: str) -> None:
 
 def _marked_values(op: Op, skip: int) -> Iterator[tuple[bytes, bytes | None, int]]:
     """Yields the key, value and TTL of each write to a key that begins as the reserved ones do."""
-    if (many := op.many) is not None:
+    many = op.many
+    if many is not None:
         if reserved.FIRST_BYTE in [place[skip] for place in many.keys]:
             yield from zip([it[skip:] for it in many.keys], many.values, many.ttls or repeat(0), strict=False)
         return

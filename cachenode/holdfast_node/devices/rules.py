@@ -1,4 +1,4 @@
-"""Keeps the rules of a namespace, its schema and its bridge's mark, in line with their two keys.
+"""Keeps the rules of a namespace, its schema and its bridge's flag, in line with their two keys.
 
 The placement group stores the rules, and each shard has them in its policy. The keys are their portable form,
 which dumps and mirrors use, and all that the data of earlier releases has. The leader of a key's shard
@@ -25,7 +25,7 @@ from weakref import WeakValueDictionary
 from holdfast._shared.device_prefixes import DELETED_PREFIX
 from holdfast._shared.device_rules import DeviceRules, OwningTable
 from holdfast._shared.documents import methods
-from holdfast._shared.documents.store import SCHEMA_KEY, has_mark, schema_in, stored_schema
+from holdfast._shared.documents.store import SCHEMA_KEY, has_bridge_flag, schema_in, stored_schema
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.logged_errors import logged_error
 from holdfast.errors import ConditionFailedError, HoldfastError, NoQuorumError, Reason
@@ -48,8 +48,10 @@ from holdfast_node.rpc.placement.confirmation import confirm_settings
 from holdfast_node.rpc.placement.leader import LeaderCalls, Leading
 from holdfast_node.shard.shard import Shard
 
-RETRY_S, WARN_EVERY = 1.0, 60
-"""The pause after a failure to settle, and the number of failures in a row that cause a warning."""
+RETRY_S = 1.0
+"""The pause after a failure to settle."""
+WARN_EVERY = 60
+"""The number of failures in a row that cause a warning."""
 KEY_WAIT_S: Final = 0.5
 """How long GetSchema waits for the key, if the rule can answer too."""
 
@@ -72,12 +74,15 @@ def _places(units: Units | None) -> dict[bytes, bytes]:
 
 def with_keys(rules: DeviceRules, shard: Shard, units: Units | None) -> DeviceRules:
     """Returns the rules as this shard's own keys change them. Those count even before they are settled."""
-    get, places = shard.state.pages.get, shard.entry.range
-    schema_place, mark_place = _places(units).values()
-    if schema_place in places and (record := get(schema_place)):
+    get = shard.state.pages.get
+    places = shard.entry.range
+    schema_place, flag_place = _places(units).values()
+    record = get(schema_place) if schema_place in places else None
+    if record:
         text = schema_in(record[HEADER_BYTES:])
-        rules = rules if text == rules.schema else rules._replace(schema=text)
-    if not rules.keeps_versions and mark_place in places and get(mark_place):
+        if text != rules.schema:
+            rules = rules._replace(schema=text)
+    if not rules.keeps_versions and flag_place in places and get(flag_place):
         rules = rules._replace(keeps_versions=True)
     return rules
 
@@ -85,7 +90,9 @@ def with_keys(rules: DeviceRules, shard: Shard, units: Units | None) -> DeviceRu
 def _keys_of(rules: DeviceRules) -> dict[bytes, bytes]:
     """Returns the keys that express the rules, with their values."""
     keys = {SCHEMA_KEY: rules.schema.encode()} if rules.schema else {}
-    return keys | {DELETED_PREFIX: b""} if rules.keeps_versions else keys
+    if not rules.keeps_versions:
+        return keys
+    return keys | {DELETED_PREFIX: b""}
 
 
 def _takes_device_writes(space: Namespace) -> bool:
@@ -101,11 +108,14 @@ class _Change:
     """A change of a namespace's rules by the placement leader, which reads or writes the keys meanwhile."""
 
     def __init__(self, leader: LeaderCalls, leading: Leading, space: Namespace) -> None:
-        self._leader, self.leading, self.space = leader, leading, space
+        self._leader = leader
+        self.leading = leading
+        self.space = space
         self._term = leading.controller.replica.group.term
 
     async def propose(self, rules: DeviceRules, *, dry_run: bool = False) -> None:
-        leading, name = self.leading, self.space.name
+        leading = self.leading
+        name = self.space.name
         latest = leading.state.namespaces.get(name)
         if (
             leading.controller.replica.group.term != self._term
@@ -122,10 +132,14 @@ class RuleKeeper:
     """Changes and settles the rules, and serves GetSchema. Its methods raise HoldfastError."""
 
     def __init__(self, context: NodeContext, core: NodeCore, leader: LeaderCalls, stores: Stores) -> None:
-        self._context, self._core, self._leader, self._stores = context, core, leader, stores
+        self._context = context
+        self._core = core
+        self._leader = leader
+        self._stores = stores
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._settling: set[str] = set()
-        core.agent.unsettled_rules, core.settle_rules = self._unsettled, self._start_settling
+        core.agent.unsettled_rules = self._unsettled
+        core.settle_rules = self._start_settling
 
     async def get_schema(self, store: ClusterStore, request: Any) -> pb.DevicesGetSchemaResponse:
         """The placement leader knows the latest rules. Without it, this node's own will do."""
@@ -149,14 +163,14 @@ class RuleKeeper:
         return pb.DevicesGetSchemaResponse(schema=text or "")
 
     async def set_schema(self, request: pb.DevicesSetSchemaRequest, call: Call) -> Any:
-        """Returns once the schema binds every later write, and so does the mark of a bridge."""
+        """Returns once the schema binds every later write, and so does the flag of a bridge."""
         return await self._leader.at_leader(self._set_schema, request, call)
 
     async def _set_schema(self, leading: Leading, request: pb.DevicesSetSchemaRequest) -> Any:
         store = self._stores.store(request.namespace, leading.call)
         async with self._changing(store) as change:
             rules = change.space.device_rules
-            keeps_versions = rules.keeps_versions or await has_mark(store)
+            keeps_versions = rules.keeps_versions or await has_bridge_flag(store)
             rules = rules._replace(schema=request.schema, keeps_versions=keeps_versions)
             await change.propose(rules, dry_run=True)
             response = await methods.set_schema(store, request)
@@ -174,7 +188,8 @@ class RuleKeeper:
         """
         async with self._changing(self._stores.store(namespace, leading.call)) as change:
             rules = change.space.device_rules
-            if (earlier := rules.table.job if rules.table else "") not in ("", job):
+            earlier = rules.table.job if rules.table else ""
+            if earlier not in ("", job):
                 return earlier
             await change.propose(rules._replace(table=table))
         if earlier or table:
@@ -192,9 +207,11 @@ class RuleKeeper:
             lock.release()
 
     async def _current(self, store: ClusterStore) -> tuple[Leading, Namespace]:
-        if (leading := await self._leader.confirmed(store.call)) is None:
+        leading = await self._leader.confirmed(store.call)
+        if leading is None:
             raise self._leader.not_leading()
-        if (space := leading.state.namespaces.get(store.namespace)) is None:
+        space = leading.state.namespaces.get(store.namespace)
+        if space is None:
             raise self._context.routing.unknown_namespace(store.namespace)
         return leading, space
 
@@ -206,8 +223,10 @@ class RuleKeeper:
 
     def _disagrees(self, space: Namespace) -> bool:
         """Returns whether a shard that this node leads has one of the keys, and the rules need to change."""
-        rules, routing = space.device_rules, self._context.routing
-        for key, place in _places(units := routing.hashed_by(space.name)).items():
+        rules = space.device_rules
+        routing = self._context.routing
+        units = routing.hashed_by(space.name)
+        for key, place in _places(units).items():
             shard = routing.locate(space.name, place)
             if isinstance(shard, HoldfastError) or not shard.group.is_leader:
                 continue
@@ -242,24 +261,30 @@ class RuleKeeper:
             return
         if not before.device_rules.is_adopted:
             await self._adopt_versions(name)
-        async with self._changing(store := self._stores.own_store(name)) as change:
-            space, rules = change.space, change.space.device_rules
+        store = self._stores.own_store(name)
+        async with self._changing(store) as change:
+            space = change.space
+            rules = change.space.device_rules
             if (space.home, rules.is_adopted) != (before.home, before.device_rules.is_adopted):
                 return  # it has been restored or recovered meanwhile
-            text, keeps_versions = await stored_schema(store), rules.keeps_versions or await has_mark(store)
-            schema = rules.schema if text is None else text
-            rules = rules._replace(schema=schema, keeps_versions=keeps_versions, is_adopted=True)
+            text = await stored_schema(store)
+            keeps_versions = rules.keeps_versions or await has_bridge_flag(store)
+            if text is not None:
+                rules = rules._replace(schema=text)
+            rules = rules._replace(keeps_versions=keeps_versions, is_adopted=True)
             await change.propose(rules)
-            for key, value in _keys_of(rules).items() if _has_mirror(space) else ():
-                with suppress(ConditionFailedError):
-                    await store.ask(cache.Operation(key=key, put=cache.Put(value=value, if_absent=True)))
+            if _has_mirror(space):
+                for key, value in _keys_of(rules).items():
+                    with suppress(ConditionFailedError):
+                        await store.ask(cache.Operation(key=key, put=cache.Put(value=value, if_absent=True)))
         if not before.device_rules.is_adopted:
             await confirm_settings(change.leading, name, self._context.now)
             log.info("devices.rules_adopted namespace=%s", name)
 
     async def _adopt_versions(self, name: str) -> None:
-        async with self._changing(store := self._stores.own_store(name)) as change:
-            if await has_mark(store):  # without it, the shards would drop versions beyond their limit
+        store = self._stores.own_store(name)
+        async with self._changing(store) as change:
+            if await has_bridge_flag(store):  # without it, the shards would drop versions beyond their limit
                 await change.propose(change.space.device_rules._replace(keeps_versions=True))
         # After this, every delete leaves its version in its own shard.
         await confirm_settings(change.leading, name, self._context.now)

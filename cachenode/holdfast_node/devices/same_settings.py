@@ -19,7 +19,8 @@ def _home_of(record: bytes) -> int | None:
     if not record.startswith((PLAIN, DEFLATED), HEADER_BYTES):
         return None
     tag, home, low_bits = SEAL.unpack(record[-SEAL.size :])
-    return home if tag == SEAL_TAG and low_bits == HEADER.unpack_from(record)[1] & LOW_BITS else None
+    is_sealed = tag == SEAL_TAG and low_bits == HEADER.unpack_from(record)[1] & LOW_BITS
+    return home if is_sealed else None
 
 
 def _document_in(record: bytes) -> StoredDocument:
@@ -30,19 +31,23 @@ def _settings_of(document: StoredDocument) -> tuple[object, ...]:
     """Returns all that VIEW_DESIRED depends on, except the home and the version."""
     record = document.record
     row_version = record.row_version if record.HasField("row_version") else None
-    revision = document.revision_of("desired", stored := record.desired)
+    stored = record.desired
+    revision = document.revision_of("desired", stored)
     return stored.json, revision, record.is_partial, record.created_ms, record.unsealed_until, row_version
 
 
 def _field_of(event: Event) -> bytes:
     """Encodes Event.same_settings, or returns b'' if it does not apply, as for a copy or a restore."""
-    before, after = event.previous, event.record
+    before = event.previous
+    after = event.record
     if event.kind != PUT or before is None or after is None:
         return b""
-    if (home := _home_of(after)) is None or home != _home_of(before):
+    home = _home_of(after)
+    if home is None or home != _home_of(before):
         return b""
     try:
-        old, new = _document_in(before), _document_in(after)
+        old = _document_in(before)
+        new = _document_in(after)
     except HoldfastError:
         return b""
     if _settings_of(old) != _settings_of(new):

@@ -64,7 +64,8 @@ Finish = Callable[[Any, Origin | None], None]
 
 class DevicesService:
     def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway, forwarder: Forwarder) -> None:
-        self._context, self._core = context, core
+        self._context = context
+        self._core = core
         copies = VersionCopies(core, self.own_store, self.in_task)
         self._shared = Shared(
             context, gateway, self.in_task, copies.write, asyncio.Lock(), Counter(), WeakValueDictionary(), {}
@@ -89,7 +90,8 @@ class DevicesService:
 
         A queue that still has calls finishes them, because they and its timer refer to it.
         """
-        names, runs = self._core.namespaces, self._shared.runs
+        names = self._core.namespaces
+        runs = self._shared.runs
         for name in runs.keys() - names.keys():
             del runs[name]
         for name, callers in list(self._queues):
@@ -98,18 +100,18 @@ class DevicesService:
 
     def methods(self) -> list[Method]:
         """Returns the methods that both the main port and the device port serve."""
-        queued = methods.UNARY.keys() - {"SetSchema"}
-        quick: dict[str, QuickHandler] = {
-            name: partial(self._enter_write if name in methods.WRITES else self._enter, name)
-            for name in queued
-        }
+        quick: dict[str, QuickHandler] = {}
+        for name in methods.UNARY.keys() - {"SetSchema"}:
+            enter = self._enter_write if name in methods.WRITES else self._enter
+            quick[name] = partial(enter, name)
         others = {"SetSchema": self._set_schema, "Watch": self._watch, "WatchFleet": self._watch_fleet}
-        return [
-            method._replace(refusal=repeats.status_of)
-            if method.path.split("/")[-1] in methods.WRITES
-            else method
-            for method in methods_of(pb, "Devices", others, quick)
-        ]
+        served = []
+        for method in methods_of(pb, "Devices", others, quick):
+            if method.path.split("/")[-1] in methods.WRITES:
+                served.append(method._replace(refusal=repeats.status_of))
+            else:
+                served.append(method)
+        return served
 
     def history_methods(self, key_history: Handler) -> list[Method]:
         """Returns the History method, which only the main port serves because a history names users.
@@ -143,7 +145,8 @@ class DevicesService:
                 outcome = operations.defect("a device call")
             done(outcome)
 
-        self._tasks.add(task := asyncio.create_task(run()))
+        task = asyncio.create_task(run())
+        self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         task.add_done_callback(lambda _: work.close())  # it may have been cancelled before it began
 
@@ -223,7 +226,9 @@ class DevicesService:
             raise
 
     def _queue(self, namespace: str, callers: str) -> Queue:
-        return self._queues[namespace if namespace in self._core.namespaces else "", callers]
+        if namespace not in self._core.namespaces:
+            namespace = ""
+        return self._queues[namespace, callers]
 
     def _start(
         self,
@@ -235,7 +240,8 @@ class DevicesService:
         refusal: HoldfastError | None,
     ) -> None:
         if refusal is not None:
-            context, reason = self._context, refusal.reason.name
+            context = self._context
+            reason = refusal.reason.name
             context.count_refusal(request.namespace, refusal)
             context.slow.add_wait(request.namespace, "device", reason, ticket.call.began, context.now())
             done(refusal, None)
@@ -255,22 +261,26 @@ class DevicesService:
 
     def _write_queued(self, queue: Queue, ticket: Ticket, method: str, request: Any, done: Finish) -> None:
         """Starts a write from a queue, whose next batch must not wait for a device that sends many."""
-        under_way, name = self._queued_writes, (request.namespace, request.device)
-        if is_follower := name in under_way:
+        under_way = self._queued_writes
+        name = (request.namespace, request.device)
+        is_follower = name in under_way
+        if is_follower:
             queue.leave(ticket)
             if self._followers >= FOLLOWERS_MAX:
                 message = "too many calls are writing to this device"
                 raise error(Reason.BUSY, message, retry_after_ms=random.randint(200, 1000))
 
         def finish(outcome: Any, origin: Origin | None) -> None:
-            self._followers -= is_follower
+            if is_follower:
+                self._followers -= 1
             under_way[name] -= 1
             if not under_way[name]:
                 del under_way[name]
             done(outcome, origin)
 
         self._write(method, repeats.spec_of(request, ticket.call), ticket.call, finish)
-        self._followers += is_follower
+        if is_follower:
+            self._followers += 1
         under_way[name] += 1
 
     def start_write(self, method: str, spec: RequestSpec, call: Call, done: Finish) -> None:
@@ -337,7 +347,8 @@ class DevicesService:
 
     def home(self, namespace: str) -> Home:
         """Returns the namespace's `Home`: its identity, and how its documents are stored."""
-        context, space = self._context, self._core.namespaces.get(namespace)
+        context = self._context
+        space = self._core.namespaces.get(namespace)
         is_stored = space is not None and any(each.stores for each in space.consumers)
         is_plain = space is not None and space.suits_plain_documents and self._has_capacity_for_plain()
         return home_of(namespace, space.home if space else 0, context.incarnation, is_stored, is_plain)
@@ -358,11 +369,15 @@ class DevicesService:
     def mirror_of(self, namespace: str) -> Mirror:
         """Returns the namespace's mirror setting, as far as this node knows it."""
         space = self._core.namespaces.get(namespace)
-        return space.mirror if space else NO_MIRROR
+        if not space:
+            return NO_MIRROR
+        return space.mirror
 
     def _group_of(self, request: Any) -> int:
         entry = self._context.routing.map.locate(request.namespace, getattr(request, "device", "").encode())
-        return entry.group if entry else 0
+        if not entry:
+            return 0
+        return entry.group
 
     async def _watch_fleet(self, request: pb.DevicesWatchFleetRequest, call: Call) -> None:
         await self._context.formed()
@@ -377,7 +392,9 @@ class DevicesService:
             await self._follow(request, call)
 
     async def _follow(self, request: pb.DevicesWatchRequest, call: Call) -> None:
-        caller, signal, is_first = call.caller, Signal(), True
+        caller = call.caller
+        signal = Signal()
+        is_first = True
         refusals: list[HoldfastError] = []
         outbox = Outbox(self._context.outboxes, call.stream)
 
@@ -396,7 +413,9 @@ class DevicesService:
             await self._context.authorizer.settled()
             self._check(caller, "Watch", request)
             if is_first or response.point != request.since:
-                request.since, is_first, data = response.point, False, response.SerializeToString()
+                request.since = response.point
+                is_first = False
+                data = response.SerializeToString()
                 del response  # A slow client must hold only the memory that is accounted for.
                 await outbox.send(data)
 
@@ -420,7 +439,8 @@ class DevicesService:
             self._context.authorizer.listeners.discard(check_again)
 
     async def _changes(self, call: Call, request: Any, *, is_device: bool) -> pb.DevicesWatchResponse:
-        store, authorizer = self.store(request.namespace, call), self._context.authorizer
+        store = self.store(request.namespace, call)
+        authorizer = self._context.authorizer
         observes = authorizer.is_active and only_observes(call.caller, request.namespace, request.device)
         if request.with_token:
             store.follow(request.device.encode())
@@ -438,7 +458,8 @@ class DevicesService:
             ticket = Ticket(step, self._group_of(request), partial(_wake, turn))
             try:
                 queue.enter(ticket, reserves=is_first)
-                if refusal := await turn:
+                refusal = await turn
+                if refusal:
                     raise refusal
                 is_device = self._check(watch.caller, "Watch", request)
                 return await self._changes(step, request, is_device=is_device)
@@ -453,7 +474,10 @@ class DevicesService:
 
 
 def _respond(done: Done, outcome: Any, _: Origin | None) -> None:
-    done(outcome if isinstance(outcome, Exception) else outcome.SerializeToString())
+    if isinstance(outcome, Exception):
+        done(outcome)
+    else:
+        done(outcome.SerializeToString())
 
 
 def _request_in(spec: RequestSpec) -> Any:

@@ -47,7 +47,8 @@ class Signals:
     """Subscribes to changes of a key, on a local replica if possible and otherwise on another node."""
 
     def __init__(self, context: NodeContext, forwarder: Forwarder) -> None:
-        self._context, self._forwarder = context, forwarder
+        self._context = context
+        self._forwarder = forwarder
         self._remotes: list[_Remote] = []
 
     def open(self, namespace: str, key: bytes) -> contextlib.AbstractContextManager[Signal]:
@@ -55,7 +56,8 @@ class Signals:
 
         Raises HoldfastError if no replica can provide it.
         """
-        context, units = self._context, self._context.routing.hashed_by(namespace)
+        context = self._context
+        units = self._context.routing.hashed_by(namespace)
         place = key if units is None else units.placed(key)
         located = context.routing.locate(namespace, place)
         if isinstance(located, HoldfastError):
@@ -70,7 +72,8 @@ class Signals:
     def _at_another_node(self, entry: MapEntry) -> _Remote:
         """Returns a stream to a reachable replica of the shard, or raises HoldfastError if there is none."""
         context = self._context
-        if refusal := context.cut_off_refusal(entry):
+        refusal = context.cut_off_refusal(entry)
+        if refusal:
             raise refusal
         nodes = [replica.node for replica in entry.replicas if context.is_connected(replica.node)]
         if not nodes:
@@ -79,12 +82,14 @@ class Signals:
         self._remotes = [remote for remote in self._remotes if not remote.link.is_over]
         remote = next((each for each in self._remotes if each.node == node and each.has_capacity), None)
         if remote is None:
-            self._remotes.append(remote := _Remote(node, self._forwarder, context))
+            remote = _Remote(node, self._forwarder, context)
+            self._remotes.append(remote)
         return remote
 
     @contextlib.contextmanager
     def _local(self, shard: Shard, place: bytes) -> Iterator[Signal]:
-        signal, loop = Signal(), asyncio.get_running_loop()
+        signal = Signal()
+        loop = asyncio.get_running_loop()
 
         def deliver(part: WatchBatch) -> None:
             loop.call_soon(watcher.taken, part.size_bytes)
@@ -109,7 +114,7 @@ class _Remote:
         self.node = node
         self.link = WatchLink(partial(relay, forwarder, context, node))
         self._signals: dict[Signal, None] = {}
-        self._unproven: set[Signal] = set()
+        self._unanswered: set[Signal] = set()  # since the latest probe
         self._timer = asyncio.get_running_loop().call_later(PROBE_S, self._probe)
 
     @property
@@ -134,15 +139,15 @@ class _Remote:
                 self._timer.cancel()
 
     def _probe(self) -> None:
-        for signal in [each for each in self._signals if each in self._unproven]:
+        for signal in [each for each in self._signals if each in self._unanswered]:
             signal.end()
-        self._unproven = set(self._signals)
+        self._unanswered = set(self._signals)
         self.link.probe(1)
         self._timer = asyncio.get_running_loop().call_later(PROBE_S, self._probe)
 
     def _handle_response(self, signal: Signal, response: pb.WatchResponse) -> None:
         if response.started or (response.probe and response.age_ms <= BEHIND_MS):
-            self._unproven.discard(signal)
+            self._unanswered.discard(signal)
         if response.HasField("cancelled"):
             signal.end()
         elif response.started or response.events:

@@ -35,12 +35,17 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.request import RequestSpec, Success, for_gets
 from holdfast_node.shard.origin import Origin
 
-RUN_VALID_S, RUN_TIMEOUT_S, RUN_RETRY_S = 0.5, 1.0, 5.0
-"""The cache lifetime, timeout and retry delay for reading the MQTT bridge's run number.
+RUN_VALID_S = 0.5
+"""How long the MQTT bridge's run number is cached."""
+RUN_RETRY_S = 5.0
+"""The delay before it is read again after a timeout."""
+RUN_TIMEOUT_S = 1.0
+"""The timeout for reading it.
 
 The bridge's key may be in another shard, whose failure must not hold up reads of documents.
 """
-LARGE_BYTES, LARGE_PAUSE_S = 4096, 0.001
+LARGE_BYTES = 4096
+LARGE_PAUSE_S = 0.001
 LARGE_COPIED_BYTES: Final = 4 * LARGE_BYTES
 """Takes the place of LARGE_BYTES for a read of the settings, which are copied and not parsed."""
 UNKNOWN_AGE_MS: Final = 2**32 - 1
@@ -89,14 +94,25 @@ class ClusterStore:
         rules: DeviceRules = NO_RULES,
         groups: Groups = NO_GROUPS,
     ) -> None:
-        self._context, self._gateway, self.in_task = shared.context, shared.gateway, shared.in_task
-        self._copy_version, self._large, self._runs = shared.copy_version, shared.large, shared.runs
-        self._scanning, self._searched = shared.scanning, shared.searched
-        self.namespace, self.caller = namespace, call.caller.cleared(namespace, call.clearance)
-        self.call, self._answered_at = call, call.began
+        self._context = shared.context
+        self._gateway = shared.gateway
+        self.in_task = shared.in_task
+        self._copy_version = shared.copy_version
+        self._large = shared.large
+        self._runs = shared.runs
+        self._scanning = shared.scanning
+        self._searched = shared.searched
+        self.namespace = namespace
+        self.caller = call.caller.cleared(namespace, call.clearance)
+        self.call = call
+        self._answered_at = call.began
         self._has_begun = self._is_large = False
-        self._is_admitted, self.found_tombstone = call.is_admitted, False
-        self.now_ms, self.home, self.rules, self.age_ms = 0, home, rules, 0
+        self._is_admitted = call.is_admitted
+        self.found_tombstone = False
+        self.now_ms = 0
+        self.home = home
+        self.rules = rules
+        self.age_ms = 0
         self.groups = groups
         self._followed = b""
         self._origin: Origin | None = None  # The origin of the latest result for the followed key.
@@ -147,9 +163,11 @@ class ClusterStore:
     def step(self) -> Call:
         """Returns a call for one operation. Ending that call releases the memory of its response."""
         step = Step(self.call, self.caller, self._context.now())
-        step.is_admitted, step.metadata = self._is_admitted, self.call.metadata
+        step.is_admitted = self._is_admitted
+        step.metadata = self.call.metadata
         if not self._has_begun:  # the first operation accounts for the wait in the queue
-            self._has_begun, step.waits_since = True, self.call.waits_since
+            self._has_begun = True
+            step.waits_since = self.call.waits_since
         if step.deadline <= step.began or self.call.is_over:
             raise error(Reason.DEADLINE, "the deadline passed before the call had finished")
         return step
@@ -170,7 +188,8 @@ class ClusterStore:
 
     def token(self, *, is_narrow: bool) -> bytes:
         """Returns an encoded session token that covers the latest access to the key passed to `follow`."""
-        if (origin := self.origin(is_narrow=is_narrow)) is None:
+        origin = self.origin(is_narrow=is_narrow)
+        if origin is None:
             return b""
         return wire.token_bytes(
             Token(self._context.cluster_id, [origin.token_entry], self._context.incarnation)
@@ -178,7 +197,8 @@ class ClusterStore:
 
     def _record_origin(self, key: bytes, origin: Origin, *, is_primary: bool) -> None:
         self._is_admitted = True
-        self.now_ms, self._answered_at = origin.stamp_ms or self._context.wall_ms(), self._context.now()
+        self.now_ms = origin.stamp_ms or self._context.wall_ms()
+        self._answered_at = self._context.now()
         if self._followed and key == self._followed:
             self._origin = origin
         if is_primary:
@@ -201,11 +221,13 @@ class ClusterStore:
             answer = await self._gateway.ask(options, step, key)
         finally:
             step.end()
-        origin, result = answer.origin, answer.raw
+        origin = answer.origin
+        result = answer.raw
         self._record_origin(
             key, origin, is_primary=is_from_primary(origin, options.operation.get.level, mirror)
         )
-        value, self.found_tombstone = result.value or b"", bool(result.deleted)
+        value = result.value or b""
+        self.found_tombstone = bool(result.deleted)
         await self.make_way(len(value))
         return value, result.revision
 
@@ -214,7 +236,8 @@ class ClusterStore:
             return await self._ask(operation)
         self._scanning[self] += 1
         try:
-            await self.wait_for(lock := self._lock_of(operation.scan))
+            lock = self._lock_of(operation.scan)
+            await self.wait_for(lock)
             try:
                 if len(self._scanning) > 1:  # searches that start together would share one pass of the loop
                     await self.take_turn()
@@ -227,9 +250,13 @@ class ClusterStore:
                 del self._scanning[self]
 
     def _lock_of(self, scan: pb.Scan) -> asyncio.Lock:
-        known, keys = self._context.routing.map, scan.range
+        known = self._context.routing.map
+        keys = scan.range
         places = known.units_of(self.namespace).places_of(KeyRange.of_prefix(keys.prefix or keys.start))
-        entry = known.at(self.namespace, getattr(scan, "from") or (places.start if places else b""))
+        start = getattr(scan, "from")
+        if places and not start:
+            start = places.start
+        entry = known.at(self.namespace, start)
         return self._searched.setdefault(entry.group if entry else 0, asyncio.Lock())
 
     async def _ask(self, operation: pb.Operation) -> pb.Result:
@@ -249,14 +276,17 @@ class ClusterStore:
 
         Raises HoldfastError if the operation is invalid.
         """
-        step, field = self.step(), spec.operation.WhichOneof("kind") or ""
+        step = self.step()
+        field = spec.operation.WhichOneof("kind") or ""
         key = getattr(spec.operation, field).device.encode()
 
         def finish(outcome: Success | HoldfastError) -> None:
             step.end()
             if isinstance(outcome, Success):
                 self._record_origin(key, outcome.origin, is_primary=True)  # a response states its own age
-            done(getattr(outcome.result, field) if isinstance(outcome, Success) else outcome)
+                done(getattr(outcome.result, field))
+            else:
+                done(outcome)
 
         forward_write(self._context, self._gateway, spec, step, finish)
 
@@ -264,7 +294,8 @@ class ClusterStore:
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         spec = RequestSpec(self.namespace, operation_of(request))
         self.start_write(spec, lambda outcome: None if future.done() else future.set_result(outcome))
-        if isinstance(outcome := await future, HoldfastError):
+        outcome = await future
+        if isinstance(outcome, HoldfastError):
             raise outcome
         return outcome
 
@@ -276,13 +307,16 @@ class ClusterStore:
             self.age_ms
         ):  # a mirror knows no connections, and another shard's age must not count for a document
             return 0
-        now, (until, run) = self._context.now(), self._runs.get(self.namespace, (0.0, 0))
+        now = self._context.now()
+        until, run = self._runs.get(self.namespace, (0.0, 0))
         if now >= until:
             try:
                 async with asyncio.timeout(RUN_TIMEOUT_S):
-                    until, run = now + RUN_VALID_S, await read_bridge_run(self)
+                    until = now + RUN_VALID_S
+                    run = await read_bridge_run(self)
             except TimeoutError:
-                until, run = now + RUN_RETRY_S, 0
+                until = now + RUN_RETRY_S
+                run = 0
             except HoldfastError:
                 return 0
             self._runs[self.namespace] = until, run
@@ -293,7 +327,9 @@ class ClusterStore:
 
     def place_of(self, key: bytes) -> bytes:
         units = self._context.routing.hashed_by(self.namespace)
-        return key if units is None else units.placed(key)
+        if units is None:
+            return key
+        return units.placed(key)
 
     def ranges_of(self, prefix: str) -> list[KeyRange]:
         return shard_ranges(self._context.routing.map, self.namespace, prefix)
@@ -301,7 +337,9 @@ class ClusterStore:
 
 def age_of(origin: Origin) -> int:
     """Returns how stale the data of a linearizable read may be, which is 0 at the primary."""
-    return 0 if origin.level <= Level.LINEARIZABLE else origin.age_ms or UNKNOWN_AGE_MS
+    if origin.level <= Level.LINEARIZABLE:
+        return 0
+    return origin.age_ms or UNKNOWN_AGE_MS
 
 
 def is_from_primary(origin: Origin, requested_level: int, mirror: Mirror) -> bool:

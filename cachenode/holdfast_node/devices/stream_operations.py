@@ -50,7 +50,8 @@ class StreamOperations:
         kind = operation.WhichOneof("kind") or ""
         request = getattr(operation, kind)
         operations.check(kind, request, frame, is_recorded=bool(operation.not_after_ms))
-        request.namespace, done = frame.namespace, partial(self._finish, kind, call, done)
+        request.namespace = frame.namespace
+        done = partial(self._finish, kind, call, done)
         if kind == "get_device":
             request.token = frame.token if request.level == request.LEVEL_SESSION else b""
             self._service.start_get(DEVICE_METHODS[kind], request, call, done)
@@ -58,7 +59,8 @@ class StreamOperations:
         call.waits_since = frame.began  # without a session, its timeout has started again with its turn
         spec = RequestSpec(frame.namespace, operation, is_item=True)
         if operation.not_after_ms:
-            spec.session, spec.answered_below = frame.session, frame.answered_below
+            spec.session = frame.session
+            spec.answered_below = frame.answered_below
             spec.encoded = operation.SerializeToString()
         self._service.start_write(DEVICE_METHODS[kind], spec, call, done)
 
@@ -77,7 +79,8 @@ class StreamOperations:
         elif isinstance(outcome, Exception):
             done(operations.defect(kind, outcome), None)
         else:
-            getattr(result := pb.Result(), kind).CopyFrom(outcome)
+            result = pb.Result()
+            getattr(result, kind).CopyFrom(outcome)
             done(result, origin)
 
 
@@ -89,18 +92,23 @@ class _Reader:
 
     def __init__(self, context: NodeContext, service: DevicesService, frame: Batch) -> None:
         self._names = service.names_of(frame.namespace)
-        self._home, self._mirror = service.home(frame.namespace), service.mirror_of(frame.namespace)
+        self._home = service.home(frame.namespace)
+        self._mirror = service.mirror_of(frame.namespace)
         self._groups = service.groups_of(frame.namespace)
-        self._called, self._waited_s = context.traffic.called, context.now() - frame.began
+        self._called = context.traffic.called
+        self._waited_s = context.now() - frame.began
         self._idle_syncs = IdleSyncs(self._home, self._waited_s)
 
     def response(
         self, op: Op, call: DeviceCall, result: OpResult, origin: Origin, shard: Shard
     ) -> bytes | None:
-        value, is_sync = result.value or b"", call.field == "sync_device"
+        value = result.value or b""
+        is_sync = call.field == "sync_device"
+        if call.request is not None and not is_sync:
+            return None
+        namespace = call.request.namespace if is_sync else call.namespace
         if (
-            (call.request is not None and not is_sync)
-            or (call.request.namespace if is_sync else call.namespace) not in self._names
+            namespace not in self._names
             or len(op.key) > DEVICE_BYTES_MAX
             or not is_from_primary(origin, op.level, self._mirror)
         ):
@@ -122,10 +130,10 @@ class _Reader:
         return response
 
     def _encoded(self, call: DeviceCall, value: bytes, revision: int, now_ms: int) -> bytes | None:
-        if call.view == views.DESIRED and (
-            data := settings_response(call.device, value, revision, self._home)
-        ):
-            return data
+        if call.view == views.DESIRED:
+            data = settings_response(call.device, value, revision, self._home)
+            if data:
+                return data
         if len(value) > LARGE_BYTES:  # decoding it must wait for a turn
             return None
         response = views.copied(StoredDocument(call.device, value, revision, self._home), call.view)

@@ -34,27 +34,30 @@ class VersionCopies:
     """Writes the copies. Those whose shard is down wait in this process until it is back."""
 
     def __init__(self, core: NodeCore, own_store: OwnStore, in_task: InTask) -> None:
-        self._core, self._own_store, self._in_task = core, own_store, in_task
+        self._core = core
+        self._own_store = own_store
+        self._in_task = in_task
         self._backlogs: dict[tuple[str, int], dict[str, int]] = {}  # by namespace and home
 
     async def write(self, store: ClusterStore, device: str, version: int) -> None:
         """This is `Store.copy_version`."""
-        place = store.namespace, store.home.number
-        if place not in self._backlogs:
+        backlog_key = store.namespace, store.home.number
+        if backlog_key not in self._backlogs:
             with suppress(TimeoutError, HoldfastError):
                 async with asyncio.timeout(min(WAIT_S, (store.call.deadline - store.call.began) / 4)):
                     return await save_version(store, device, version)
-        if place not in self._backlogs:
-            self._backlogs[place] = {}
-            self._in_task(self._catch_up(*place), lambda _: None)
-        if len(self._backlogs[place]) < BACKLOG_MAX:
-            self._backlogs[place][device] = version
+        if backlog_key not in self._backlogs:
+            self._backlogs[backlog_key] = {}
+            self._in_task(self._catch_up(*backlog_key), lambda _: None)
+        if len(self._backlogs[backlog_key]) < BACKLOG_MAX:
+            self._backlogs[backlog_key][device] = version
         return None
 
     async def _catch_up(self, namespace: str, home: int) -> None:
         backlog = self._backlogs[namespace, home]
         while backlog and namespace in self._core.namespaces:
-            if (store := self._own_store(namespace)).home.number != home:
+            store = self._own_store(namespace)
+            if store.home.number != home:
                 break
             batch = {device: backlog.pop(device) for device in list(islice(backlog, AT_ONCE))}
             saving = (save_version(store, *each) for each in batch.items())
@@ -62,7 +65,8 @@ class VersionCopies:
             for (device, version), failure in zip(batch.items(), failures, strict=True):
                 if failure:
                     backlog.setdefault(device, version)
-            await asyncio.sleep(RETRY_S * any(failures))
+            pause_s = RETRY_S if any(failures) else 0
+            await asyncio.sleep(pause_s)
         del self._backlogs[namespace, home]
 
 
@@ -76,5 +80,6 @@ async def adopt_copies(own_store: OwnStore, namespace: str) -> None:
         adopting = (adopt_version(item.key, item.value, store.ask) for item in page.items)
         for failure in filter(None, await asyncio.gather(*adopting, return_exceptions=True)):
             raise failure
-        if not (start := page.next):
+        start = page.next
+        if not start:
             return

@@ -121,9 +121,13 @@ class _Call:
     has_waited = has_turn = is_at_shard = needs_reserve = False
 
     def __init__(self, part: _Part, op: Op, line: _Line) -> None:
-        self.part, self.op, self.line = part, op, line
+        self.part = part
+        self.op = op
+        self.line = line
         self.given = cast("DeviceCall", op.feature)
-        self.check = operations.check_of(self.given.field, self.given.request) if op.not_after else 0
+        self.check = 0
+        if op.not_after:
+            self.check = operations.check_of(self.given.field, self.given.request)
 
     @property
     def may_read(self) -> bool:
@@ -143,7 +147,9 @@ class _Call:
         if self.write is None or not isinstance(self.draft, Draft):
             return _NO_CLAIM
         claim = growth.claim_of(self.write, self.draft)
-        return claim if self.part.shard.allows_reserve(claim) else _NO_CLAIM
+        if self.part.shard.allows_reserve(claim):
+            return claim
+        return _NO_CLAIM
 
     def shown(self, response: Any) -> Any:
         """Returns a response, without what its caller may not see."""
@@ -167,7 +173,10 @@ class _Line:
 
     def add_failure(self, batch: Batch, failure: HoldfastError, now: float) -> None:
         """It also forgets batches whose deadline has passed, because a busy device's line never ends."""
-        while self.failures and (oldest := next(iter(self.failures))).deadline <= now:
+        while self.failures:
+            oldest = next(iter(self.failures))
+            if oldest.deadline > now:
+                break
             del self.failures[oldest]
         self.failures[batch] = failure
 
@@ -187,8 +196,12 @@ class _Part:
     takes_contacts = False
 
     def __init__(self, writer: DeviceWriter, batch: Batch, shard: Shard, inputs: Inputs) -> None:
-        self.writer, self.batch, self.shard, self.inputs = writer, batch, shard, inputs
-        self.store, self.deadline = cast("ClusterStore", inputs.store), batch.deadline
+        self.writer = writer
+        self.batch = batch
+        self.shard = shard
+        self.inputs = inputs
+        self.store = cast("ClusterStore", inputs.store)
+        self.deadline = batch.deadline
         self.calls: dict[_Call, None] = {}
         self.due: deque[_Call] = deque()
         self.ended: list[tuple[Op, OpResult | HoldfastError]] = []
@@ -221,17 +234,20 @@ class DeviceWriter:
 
     def __init__(self, context: NodeContext, namespaces: Namespaces) -> None:
         self.write_of = dict(WRITE_OF)
-        self._context, self._namespaces = context, namespaces
+        self._context = context
+        self._namespaces = namespaces
         self._executor = Executor(context)
         self._lines: dict[tuple[str, bytes], _Line] = {}
         self._due: dict[_Part, None] = {}
         self._deadlines: Deadlines[_Part] = Deadlines(context.now, context.call_at)
-        self._calls_left, self._is_pass_planned = PASS_CALLS_MAX, False
+        self._calls_left = PASS_CALLS_MAX
+        self._is_pass_planned = False
 
     def start(self, batch: Batch, calls: dict[Shard, list[Op]]) -> dict[Shard, PrecedingWrites]:
         """Starts the device calls of a batch, whose permissions have been checked."""
         whole = Call(batch.caller, batch.began)
-        whole.deadline, whole.is_admitted = batch.deadline, True
+        whole.deadline = batch.deadline
+        whole.is_admitted = True
         inputs = Inputs(self._namespaces.store(batch.namespace, whole))
         parts: dict[Shard, PrecedingWrites] = {}
         for shard, ops in calls.items():
@@ -266,7 +282,8 @@ class DeviceWriter:
             self._context.stages.soon(COLLECT, self._begin_pass)
 
     def _begin_pass(self) -> None:
-        self._calls_left, self._is_pass_planned = PASS_CALLS_MAX, False
+        self._calls_left = PASS_CALLS_MAX
+        self._is_pass_planned = False
         self._work()
 
     def _work(self) -> None:
@@ -284,12 +301,14 @@ class DeviceWriter:
             if self._calls_left <= 0:
                 return
             self._calls_left -= 1
-            if (call := part.due.popleft()) in part.calls:
+            call = part.due.popleft()
+            if call in part.calls:
                 yield call
 
     def _advance(self, part: _Part) -> None:
         """Computes calls, and starts the write, the read or the wait that each one needs."""
-        refusal, now_ms = self._refusal(part), self._context.stamp_ms(part.shard)
+        refusal = self._refusal(part)
+        now_ms = self._context.stamp_ms(part.shard)
         is_mirror = part.shard.state.policy.mirror.role and part.shard.state.refuses_writes_at(now_ms)
         # A leader that has just won may not have applied the latest rules, which no condition would notice.
         reads_first = is_mirror or not part.shard.group.is_leader
@@ -301,17 +320,21 @@ class DeviceWriter:
         waiting: dict[Hashable, list[_Call]] = {}  # by the input that they lack
         for call in self._take_due(part):
             try:
-                if failure := call.line.failures.get(part.batch) or refusal or self._refusal_of(call):
+                failure = call.line.failures.get(part.batch) or refusal or self._refusal_of(call)
+                if failure:
                     self._end(call, failure)
                 elif call.age_ms is None and call.may_be_idle:
                     self._check(call)
                     reads.append(call)
-                elif not (reads_first and call.age_ms is None) and (write := self._compute(call, now_ms)):
-                    writes.setdefault(self._session_of(call), []).append((call, *write))
-                elif call.age_ms is None:
-                    reads.append(call)
                 else:
-                    self._answer(call)
+                    must_read = reads_first and call.age_ms is None
+                    write = None if must_read else self._compute(call, now_ms)
+                    if write:
+                        writes.setdefault(self._session_of(call), []).append((call, *write))
+                    elif call.age_ms is None:
+                        reads.append(call)
+                    else:
+                        self._answer(call)
             except Lacking as lacking:
                 self._wait(call, lacking, waiting.setdefault(lacking.name, []))
             except HoldfastError as exc:
@@ -332,20 +355,31 @@ class DeviceWriter:
         shard = part.shard
         # A full shard may be unable to log its first groups, and must still answer syncs.
         awaits_groups = shard.lacks_groups and not shard.refusal_of_growth()
-        return shard.refusal_of_writes() or (_NO_GROUPS_YET if awaits_groups else None)
+        refusal_of_writes = shard.refusal_of_writes()
+        if refusal_of_writes:
+            return refusal_of_writes
+        if awaits_groups:
+            return _NO_GROUPS_YET
+        return None
 
     def _refusal_of(self, call: _Call) -> HoldfastError | None:
-        context, batch, op = self._context, call.part.batch, call.op
+        context = self._context
+        batch = call.part.batch
+        op = call.op
         if op.not_after and op.not_after < call.part.time_ms:
             return messages.error_of(untimely(op, call.part.time_ms))  # its record may be gone
         has_large_answer = op.return_previous or len(call.given.data) > limits.KIB
         if has_large_answer and not operations.is_from_gateway(batch) and not context.unsent.has_room_aside:
             message = "the node holds too many results for clients that do not read them"
             return error(Reason.BUSY, message, retry_after_ms=admission.retry_after_ms(context))
-        return self._refusal_after_wait(call) if call.has_waited else None
+        if not call.has_waited:
+            return None
+        return self._refusal_after_wait(call)
 
     def _refusal_after_wait(self, call: _Call) -> HoldfastError | None:
-        context, batch, op = self._context, call.part.batch, call.op
+        context = self._context
+        batch = call.part.batch
+        op = call.op
         if context.now() >= batch.deadline:
             return deadline_passed("the device's document was free")
         if batch.is_given_up(op.sequence):
@@ -353,15 +387,20 @@ class DeviceWriter:
         if context.authorizer.is_active and batch.access_table is not context.authorizer.table:
             # A cleared batch has many callers. The gateway's next attempt checks each of them.
             is_cleared = batch.caller.is_cleared
-            return _PERMISSIONS_CHANGED if is_cleared else context.denial(batch.caller, batch.namespace, op)
+            if is_cleared:
+                return _PERMISSIONS_CHANGED
+            return context.denial(batch.caller, batch.namespace, op)
         return None
 
     def _compute(self, call: _Call, now_ms: int) -> tuple[bytes, Op] | None:
         """Sets the call's draft. Returns its write, encoded and decoded, or None if it has none."""
-        part, batch, given = call.part, call.part.batch, call.given
+        part = call.part
+        batch = part.batch
+        given = call.given
         found, kept_version, earlier, part.inputs.rules, groups_revision = call.basis = self._find(call)
         part.inputs.groups = part.groups
-        part.inputs.has_turn, call.has_turn = call.has_turn, False
+        part.inputs.has_turn = call.has_turn
+        call.has_turn = False
         self._calls_left -= (len(given.data) + len(found.value)) // LARGE_BYTES
         if part.inputs.has_turn:  # it may take as long as a whole pass
             self._calls_left = 0
@@ -369,7 +408,8 @@ class DeviceWriter:
             self._check(call)
             call.write = self.write_of[type(given.request)](given.request)
         now = self._context.now()
-        may_write, elapsed_ms = call.may_write and not found.age_ms, int(1000 * (now - batch.began))
+        may_write = call.may_write and not found.age_ms
+        elapsed_ms = int(1000 * (now - batch.began))
         in_session = bool(self._session_of(call))
         attempt = Attempt(
             part.inputs,
@@ -383,18 +423,25 @@ class DeviceWriter:
             part.takes_contacts,
         )
         if earlier is not None:
-            answer = getattr(pb.Result.FromString(earlier.value), given.field) if earlier.value else None
+            answer = None
+            if earlier.value:
+                answer = getattr(pb.Result.FromString(earlier.value), given.field)
             # With a consumer, the delete of a missing key has a revision too.
             has_found_nothing = given.field == "delete_device" and not earlier.deleted
-            attempt = attempt._replace(recorded=0 if has_found_nothing else earlier.revision, answer=answer)
+            recorded = 0 if has_found_nothing else earlier.revision
+            attempt = attempt._replace(recorded=recorded, answer=answer)
         try:
             draft = call.draft = decide(call.write, found, attempt)
         except HoldfastError as exc:
             failure = exc.with_traceback(None)
-            call.draft = failure if call.may_read else redaction.redacted_error(given.request, failure)
+            if call.may_read:
+                call.draft = failure
+            else:
+                call.draft = redaction.redacted_error(given.request, failure)
             return None
         if draft.change is None:
-            if contact_ms := draft.document.contact_ms:
+            contact_ms = draft.document.contact_ms
+            if contact_ms:
                 part.shard.contacts.add(call.op.key, contact_ms)
             return None
         answer = b""
@@ -412,21 +459,25 @@ class DeviceWriter:
 
     def _session_of(self, call: _Call) -> bytes:
         """Returns the session that records the call's write, or b'' if none does."""
-        return call.part.batch.session if call.op.not_after and call.write and call.write.counts_once else b""
+        if call.op.not_after and call.write and call.write.counts_once:
+            return call.part.batch.session
+        return b""
 
     def _find(self, call: _Call) -> _Basis:
         """Returns what the shard has for the device now."""
-        state, op = call.part.shard.state, call.op
+        state = call.part.shard.state
+        op = call.op
         stored = get_result(state.pages.get_with_contact(op.key), state.stamp_ms, state.stamp_ms)
-        is_deleted, kept_version = False, 0
+        is_deleted = False
+        kept_version = 0
         if stored.value is None:
-            is_deleted, kept_version = state.tombstone(op.key).is_deleted, state.last_version(op.key)
+            is_deleted = state.tombstone(op.key).is_deleted
+            kept_version = state.last_version(op.key)
         found = Found(stored.value or b"", stored.revision, is_deleted, call.age_ms or 0)
-        earlier = (
-            state.sessions.result_of(call.part.batch.session, op, call.check, state.stamp_ms)
-            if op.not_after
-            else None
-        )
+        if op.not_after:
+            earlier = state.sessions.result_of(call.part.batch.session, op, call.check, state.stamp_ms)
+        else:
+            earlier = None
         if earlier is not None and earlier.error:
             raise messages.error_of(earlier)
         return _Basis(found, kept_version, earlier, call.part.rules, call.part.groups.revision)
@@ -459,7 +510,8 @@ class DeviceWriter:
         self, part: _Part, session: bytes, calls: Sequence[_Call], data: Sequence[bytes], ops: Sequence[Op]
     ) -> None:
         """Runs the writes, or the reads, of some calls as operations on their keys."""
-        given, by_key = part.batch, {call.op.key: call for call in calls}
+        given = part.batch
+        by_key = {call.op.key: call for call in calls}
         for call in calls:
             call.is_at_shard = True
         batch = Batch(
@@ -487,10 +539,10 @@ class DeviceWriter:
                     self._handle_failure(call, outcome.under(Outcome.REFUSED) if op.level else outcome)
                 elif op.level:
                     self._handle_round(call, outcome[1][at], outcome[2], idle_syncs)
-                elif isinstance(result := outcome[at], HoldfastError) or result.error:
-                    self._handle_failure(
-                        call, messages.error_of(result) if type(result) is OpResult else result
-                    )
+                elif isinstance(result := outcome[at], HoldfastError):
+                    self._handle_failure(call, result)
+                elif result.error:
+                    self._handle_failure(call, messages.error_of(result))
                 elif result.value is not None:  # an earlier attempt was applied first
                     call.age_ms = 0
                     self._compute_soon(call)
@@ -504,7 +556,8 @@ class DeviceWriter:
 
     def _handle_round(self, call: _Call, result: OpResult, origin: Origin, idle_syncs: IdleSyncs) -> None:
         """Answers an idle sync, or a call whose draft the read round has confirmed. Any other is computed."""
-        given, call.age_ms = call.given, age_of(origin)
+        given = call.given
+        call.age_ms = age_of(origin)
         response = None
         if call.may_be_idle and not call.age_ms:
             response = idle_syncs.response(call.op, given.request, result, origin.stamp_ms, call.part.shard)
@@ -527,7 +580,8 @@ class DeviceWriter:
             call.age_ms = None
             self._compute_soon(call)
         elif call.basis and isinstance(call.draft, Draft) and call.draft.can_do_without(failure):
-            call.may_write, call.age_ms = False, None
+            call.may_write = False
+            call.age_ms = None
             self._compute_soon(call)
         else:
             self._end(call, failure)
@@ -536,13 +590,18 @@ class DeviceWriter:
 
     def _answer(self, call: _Call, revision: int = 0, stored_bytes: int = 0) -> None:
         """Ends a call with the response to its draft. `revision` is that of its write, if it had one."""
-        part, draft, write, field = call.part, call.draft, call.write, call.given.field
+        part = call.part
+        draft = call.draft
+        write = call.write
+        field = call.given.field
         assert write is not None, "it was computed"
         if isinstance(draft, HoldfastError):
             raise draft
         if revision:
             draft.document.key_revision = revision
-        response, context, shard = call.shown(write.response(draft)), self._context, part.shard
+        response = call.shown(write.response(draft))
+        context = self._context
+        shard = part.shard
         if call.age_ms:
             operations.add_age(
                 response, call.age_ms, shard.state.policy.mirror, needs_primary=write.needs_primary
@@ -558,7 +617,8 @@ class DeviceWriter:
 
     def _end(self, call: _Call, outcome: OpResult | HoldfastError) -> None:
         """Records a call's outcome for `_reply`, and lets the next call of its device begin."""
-        part, line = call.part, call.line
+        part = call.part
+        line = call.line
         was_first = next(iter(line.calls)) is call
         del part.calls[call], line.calls[call]
         if isinstance(outcome, HoldfastError):
@@ -574,19 +634,24 @@ class DeviceWriter:
             del self._lines[part.batch.namespace, call.op.key]
         elif was_first:
             self._compute_soon(next(iter(line.calls)))
-        if not operations.is_from_gateway(part.batch) and (method := DEVICE_METHODS.get(call.given.field)):
-            self._context.traffic.called(f"Devices/{method}", self._context.now() - part.batch.began)
+        if not operations.is_from_gateway(part.batch):
+            method = DEVICE_METHODS.get(call.given.field)
+            if method:
+                self._context.traffic.called(f"Devices/{method}", self._context.now() - part.batch.began)
 
     def _reply(self, part: _Part, cause: Reply | None) -> None:
         """Passes the new outcomes to their batch. `cause` is the reply to their write or read, if any."""
         if not part.ended:
             return
-        (ops, outcomes), part.ended = zip(*part.ended, strict=True), []
-        owed = sum([len(each.value or b"") for each in outcomes if type(each) is OpResult])
-        self._context.unsent.set_aside += owed
+        ops, outcomes = zip(*part.ended, strict=True)
+        part.ended = []
+        unsent_bytes = sum([len(each.value or b"") for each in outcomes if type(each) is OpResult])
+        self._context.unsent.set_aside += unsent_bytes
         index = part.shard.group.applied_index
         times = cause.times if isinstance(cause, Settled) else None
-        reply = Settled(part.batch, part.shard, ops, list(outcomes), times, index, owed, is_read=not times)
+        reply = Settled(
+            part.batch, part.shard, ops, list(outcomes), times, index, unsent_bytes, is_read=not times
+        )
         if isinstance(cause, Read):
             reply.barrier = cause.started_at, cause.settled_at or self._context.now()
         part.batch.reply(reply)

@@ -120,7 +120,8 @@ class Devices:
     """
 
     def __init__(self, client: _Client, service: Service) -> None:
-        self._client, self._service = client, service
+        self._client = client
+        self._service = service
 
     async def update(
         self,
@@ -207,7 +208,8 @@ class Devices:
             ConditionFailedError: The device has no document, or `if_revision` or `if_version` did not match.
             InvalidError: The new settings would violate the namespace's schema.
         """
-        if not (names := texts_of(paths, "paths")):
+        names = texts_of(paths, "paths")
+        if not names:
             raise invalid("paths", "is empty: name a field, such as net/mtu")
         request = pb.DevicesUpdateRequest(
             device=text(device, "device"),
@@ -238,7 +240,9 @@ class Devices:
             timeout_s: Overrides the client's timeout.
         """
         response = await self._call(_get_request(device, level, bound_ms, fetch), timeout_s)
-        return device_of(response.document, response.age_ms) if response.HasField("document") else None
+        if not response.HasField("document"):
+            return None
+        return device_of(response.document, response.age_ms)
 
     async def get_desired(
         self,
@@ -257,7 +261,9 @@ class Devices:
         request = _get_request(device, level, bound_ms, fetch)
         request.view = pb.DevicesGetRequest.VIEW_DESIRED
         response = await self._call(request, timeout_s)
-        return desired_of(response.document, response.age_ms) if response.HasField("document") else None
+        if not response.HasField("document"):
+            return None
+        return desired_of(response.document, response.age_ms)
 
     async def sync(
         self,
@@ -421,8 +427,11 @@ class Devices:
             prefix, labels=labels, where=where, differs=differs, silent_for=silent_for,
             default_problems=default_problems, deleted_rows=deleted_rows,
         )  # fmt: skip
-        paths, ask = texts_of(by, "by"), partial(self._call, timeout_s=timeout_s)
-        tally, binding, age_ms = Tally(), Binding(), 0
+        paths = texts_of(by, "by")
+        ask = partial(self._call, timeout_s=timeout_s)
+        tally = Tally()
+        binding = Binding()
+        age_ms = 0
 
         async def count_in(places: KeyRange) -> None:
             nonlocal age_ms
@@ -465,14 +474,17 @@ class Devices:
         request = pb.DevicesDeleteRequest(
             device=text(device, "device"), if_revision=_revision(if_revision), if_version=_version(if_version)
         )
-        limit_s, began = self._client._timeout(timeout_s), system.monotonic()
+        limit_s = self._client._timeout(timeout_s)
+        began = system.monotonic()
         if await self._service.counts_once(self._completed(request), limit_s):
             return bool((await self._call(request, max(0.01, began + limit_s - system.monotonic()))).deleted)
-        if (document := await self.get(device, timeout_s=limit_s)) is not None:
+        document = await self.get(device, timeout_s=limit_s)
+        if document is not None:
             # A delayed attempt must not delete a newer document with the same name.
             request.created_ms = document.created_ms
         elif if_revision is None and if_version is None:
-            request.uncached, request.created_ms = True, 1  # any time marks it as safe to retry
+            request.uncached = True
+            request.created_ms = 1  # any time marks it as safe to retry
         else:
             return False
         await self._call(request, max(0.01, began + limit_s - system.monotonic()))
@@ -482,7 +494,9 @@ class Devices:
         """Returns the namespace's JSON Schema for desired settings, or None if it has none."""
         response = await self._call(pb.DevicesGetSchemaRequest(), timeout_s)
         try:
-            return patches.parsed(response.schema, "schema") if response.schema else None
+            if not response.schema:
+                return None
+            return patches.parsed(response.schema, "schema")
         except InvalidError as fault:  # earlier releases stored any value of its key
             advice = "replace it with `holdfast device schema -n NAMESPACE --file`, or use --remove"
             raise invalid("schema", f"the stored one is damaged ({fault.message}): {advice}") from None
@@ -521,18 +535,16 @@ def _make_row(request: pb.DevicesUpdateRequest, version: object, is_live: bool) 
     if not request.desired:
         raise invalid("desired", "is required with row_version: for a deleted row, give {}")
     row = request.row
-    row.version, row.desired, row.live, request.desired = (
-        rows.version_of(version),
-        request.desired,
-        is_live,
-        "",
-    )
+    row.version = rows.version_of(version)
+    row.desired = request.desired
+    row.live = is_live
+    request.desired = ""
 
 
 def _json(given: object, section: str) -> str:
-    return (
-        "" if given is None else patches.within_size(patches.dumps(patches.checked(given, section)), section)
-    )
+    if given is None:
+        return ""
+    return patches.within_size(patches.dumps(patches.checked(given, section)), section)
 
 
 def _point(given: object) -> str:
@@ -548,7 +560,9 @@ def _version(given: int | None) -> int | None:
 
 
 def _revision(given: int | None) -> int | None:
-    return None if given is None else checked_revision("if_revision", given)
+    if given is None:
+        return None
+    return checked_revision("if_revision", given)
 
 
 class BlockingDeviceWatch(WatchAdapter[Changes]):

@@ -35,7 +35,8 @@ async def carry_out(write: Write, store: Store, kept_version: Callable[[], int] 
 
     `kept_version` returns the last version of the device's deleted document, or 0.
     """
-    inputs, may_write = Inputs(store), True
+    inputs = Inputs(store)
+    may_write = True
     while True:
         found = await find(store, write.request.device)
         attempt = Attempt(inputs, store.now_ms, may_write and not found.age_ms, kept_version=kept_version())
@@ -61,7 +62,9 @@ class FakeDevices:
     may_read_all = True
     searches_at_shards = found_tombstone = is_hashed = False
     elapsed_ms = age_ms = 0
-    home, groups, lacks_groups = Home(0), Groups(is_adopted=True), False
+    home = Home(0)
+    groups = Groups(is_adopted=True)
+    lacks_groups = False
     namespace = "NAMESPACE"  # only for commands in messages, which no fake runs
 
     def __init__(self, backend: Any) -> None:
@@ -111,7 +114,8 @@ class FakeDevices:
         raise error(Reason.STOPPED, "the client was closed")
 
     async def watch_fleet(self, request: Any) -> AsyncGenerator[Any]:
-        store, watches = self._backend.store, self._backend.watches
+        store = self._backend.store
+        watches = self._backend.watches
         with self._backend.calling("devices.watch_fleet"):
             await self.read(SCHEMA_KEY)  # fails if the namespace evicts
         prefix = request.prefix.encode()
@@ -152,7 +156,10 @@ class FakeDevices:
         created_ms = self._backend.created_ms
         if operation.HasField("compare_and_set") and not operation.compare_and_set.revision:
             created_ms[operation.key] = self.now_ms
-        self.now_ms = max(1, self._backend.now_ms, created_ms.get(operation.key, 0) + (not result.revision))
+        earliest_ms = created_ms.get(operation.key, 0)
+        if not result.revision:
+            earliest_ms += 1
+        self.now_ms = max(1, self._backend.now_ms, earliest_ms)
         return result
 
     async def write(self, request: Any) -> Any:

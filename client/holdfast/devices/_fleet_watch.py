@@ -18,7 +18,8 @@ class Responses:
     """Reads a watch's responses in a separate task, so that a cancelled wait does not end the generator."""
 
     def __init__(self, responses: AsyncGenerator[Any], check: Callable[[], None]) -> None:
-        self._responses, self._check = responses, check
+        self._responses = responses
+        self._check = check
         self._next: asyncio.Future[Any] | None = None
 
     async def next(self) -> Any:
@@ -27,7 +28,8 @@ class Responses:
         if self._next is None:
             self._next = asyncio.ensure_future(anext(self._responses))
             self._next.add_done_callback(lambda done: done.cancelled() or done.exception())
-        await asyncio.wait([waited := self._next])
+        waited = self._next
+        await asyncio.wait([waited])
         if waited.cancelled():
             raise StopAsyncIteration
         if self._next is waited:
@@ -36,7 +38,8 @@ class Responses:
 
     async def aclose(self) -> None:
         """Closes the watch and wakes any task that is waiting on it."""
-        waited, self._next = self._next, None
+        waited = self._next
+        self._next = None
         if waited is not None:
             waited.cancel()
             await asyncio.wait([waited])
@@ -49,7 +52,7 @@ class Responses:
                 self._next.get_loop().call_soon_threadsafe(self._next.cancel)
 
 
-def _mark(change: pb.FleetChange) -> str:
+def _hash_of(change: pb.FleetChange) -> str:
     return hashlib.blake2s(f"{change.revision} {change.device}".encode(), digest_size=8).hexdigest()
 
 
@@ -66,14 +69,16 @@ class FleetWatch:
     """
 
     def __init__(self, responses: Responses, since: str, timeout_s: float) -> None:
-        self._responses, self._timeout_s = responses, timeout_s
+        self._responses = responses
+        self._timeout_s = timeout_s
         self._changes: deque[pb.FleetChange] = deque()
         self._has_started = False
         # A node's point advances only by whole responses, so `point` appends a hash of each change that was
         # returned after it.
-        self._point, *marks = since.split(".")
-        self._returned = set(marks)
-        self._next_point, self._covered = self._point, set[str]()  # the latest point, and what it adds
+        self._point, *hashes = since.split(".")
+        self._returned = set(hashes)
+        self._next_point = self._point  # the latest point
+        self._in_next_point = set[str]()  # the hashes of the changes that it adds
 
     @property
     def point(self) -> str:
@@ -86,19 +91,19 @@ class FleetWatch:
     async def _receive(self) -> None:
         response = await self._responses.next()
         for change in response.changes:
-            self._covered.add(mark := _mark(change))
-            if mark not in self._returned:
+            change_hash = _hash_of(change)
+            self._in_next_point.add(change_hash)
+            if change_hash not in self._returned:
                 self._changes.append(change)
-        self._next_point, self._has_started = response.point, True
+        self._next_point = response.point
+        self._has_started = True
         self._advance()
 
     def _advance(self) -> None:
         if not self._changes and self._next_point != self._point:
-            self._point, self._returned, self._covered = (
-                self._next_point,
-                self._returned - self._covered,
-                set(),
-            )
+            self._point = self._next_point
+            self._returned = self._returned - self._in_next_point
+            self._in_next_point = set()
 
     def __aiter__(self) -> Self:
         return self
@@ -106,7 +111,8 @@ class FleetWatch:
     async def __anext__(self) -> FleetChange:
         while not self._changes:
             await self._receive()
-        self._returned.add(_mark(change := self._changes.popleft()))
+        change = self._changes.popleft()
+        self._returned.add(_hash_of(change))
         self._advance()
         return fleet_change_of(change)
 

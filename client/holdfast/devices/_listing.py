@@ -55,7 +55,8 @@ def _log_doubt(doubt: Doubt) -> None:
 
 def log_scan(tally: Tally) -> None:
     """Logs that a query has read many documents for lack of an index, if it has."""
-    if (scan := tally.message().scan).devices >= LOGGED_SCAN_MIN:
+    scan = tally.message().scan
+    if scan.devices >= LOGGED_SCAN_MIN:
         scan_log.info("the query has read %s: %s", count_text(scan.devices, "device"), scan.reason)
 
 
@@ -65,8 +66,13 @@ class Listing:
     def __init__(
         self, ask: Ask, chosen: pb.DeviceSelection, *, with_fields: bool, as_export: bool = False
     ) -> None:
-        self._ask, self._chosen, self._with_fields, self._as_export = ask, chosen, with_fields, as_export
-        self._tally, self._has_found, self._binding = Tally(), False, Binding()
+        self._ask = ask
+        self._chosen = chosen
+        self._with_fields = with_fields
+        self._as_export = as_export
+        self._tally = Tally()
+        self._has_found = False
+        self._binding = Binding()
 
     async def pages(self, places: KeyRange = EVERYWHERE) -> AsyncIterator[Any]:
         request = pb.DevicesFindRequest(

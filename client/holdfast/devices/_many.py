@@ -18,7 +18,8 @@ async def one_by_one(
 ) -> list[Any]:
     """Returns the response or the HoldfastError of each request. No call starts after an outage."""
     outcomes: list[Any] = [None] * len(requests)
-    waiting, outage = iter(enumerate(requests)), list[HoldfastError]()
+    waiting = iter(enumerate(requests))
+    outage = list[HoldfastError]()
 
     async def work() -> None:
         for at, request in waiting:
@@ -30,7 +31,8 @@ async def one_by_one(
                 outcomes[at] = await call(request, timeout_s)
             except HoldfastError as failure:
                 outcomes[at] = failure
-                outage.extend([failure] * is_transient(failure.reason))
+                if is_transient(failure.reason):
+                    outage.append(failure)
 
     await asyncio.gather(*(work() for _ in requests[:AT_ONCE]))
     return outcomes

@@ -70,8 +70,10 @@ def _add_request_id(request: Any) -> None:
 
 def _kind_of(request: Any) -> bytes:
     """Encodes a request as `Operation.kind`, omitting the namespace because the frame carries it."""
-    namespace, request.namespace = request.namespace, ""
-    data, request.namespace = request.SerializeToString(), namespace
+    namespace = request.namespace
+    request.namespace = ""
+    data = request.SerializeToString()
+    request.namespace = namespace
     return b"".join((_TAGS[type(request)], varint(len(data)), data))
 
 
@@ -82,7 +84,9 @@ def _level_of(request: Any) -> int:
     """
     if not isinstance(request, pb.DevicesGetRequest):
         return WRITE
-    return LINEARIZABLE if request.fetch else request.level or LINEARIZABLE
+    if request.fetch:
+        return LINEARIZABLE
+    return request.level or LINEARIZABLE
 
 
 def _left_s(deadline: float) -> float:
@@ -106,7 +110,9 @@ class RemoteDevices:
             shard = self._session.map.at(request.namespace, request.page)
         else:
             shard = self._session.map.locate(request.namespace, getattr(request, "device", "").encode())
-        return (shard.leader or shard.replicas[0].node) if shard else 0
+        if not shard:
+            return 0
+        return shard.leader or shard.replicas[0].node
 
     async def counts_once(self, request: Any, timeout_s: float) -> bool:
         session = self._session
@@ -131,7 +137,8 @@ class RemoteDevices:
     async def call(self, request: Any, timeout_s: float) -> Any:
         if type(request) not in _FIELDS or getattr(request, "with_documents", False):
             return await self._call_unary(request, timeout_s)
-        if (tracer := self._session.tracer) is None or not tracer.lacks_span():
+        tracer = self._session.tracer
+        if tracer is None or not tracer.lacks_span():
             return await self._call_on_stream(request, timeout_s)
         with tracer.span(f"Devices/{rpc_of(request).name}"):
             return await self._call_on_stream(request, timeout_s)
@@ -142,7 +149,8 @@ class RemoteDevices:
         if not (requests and session.map.at(namespace, b"")):
             return await one_by_one(self.call, namespace, requests, timeout_s)
         operations = [(request.device.encode(), _kind_of(request)) for request in requests]
-        level, result_of = _level_of(requests[0]), itemgetter(0)
+        level = _level_of(requests[0])
+        result_of = itemgetter(0)
         try:
             results: Sequence[Any] = await run_all(
                 session,
@@ -162,15 +170,18 @@ class RemoteDevices:
         ]
 
     async def _call_on_stream(self, request: Any, timeout_s: float) -> Any:
-        session, deadline = self._session, system.monotonic() + timeout_s
+        session = self._session
+        deadline = system.monotonic() + timeout_s
         if not session.has_connected:
             session.check_usable()
             await session.wait_for_cluster(timeout_s)
             timeout_s = _left_s(deadline)
-        namespace, device = request.namespace, request.device.encode()
+        namespace = request.namespace
+        device = request.device.encode()
         if self._is_hidden(request):
             return await self._call_unary(request, timeout_s)
-        kind, level = _kind_of(request), _level_of(request)
+        kind = _kind_of(request)
+        level = _level_of(request)
         result, _ = await session.submit(namespace, device, device, kind, level, timeout_s, make=DeviceCall)
         return getattr(result, _FIELDS[type(request)])
 
@@ -190,13 +201,16 @@ class RemoteDevices:
         return response
 
     async def _get(self, request: pb.DevicesGetRequest, timeout_s: float) -> Any:
-        session, deadline = self._session, system.monotonic() + timeout_s
-        seen, claims = session.seen, session.seen.claims.count
+        session = self._session
+        deadline = system.monotonic() + timeout_s
+        seen = session.seen
+        claims = session.seen.claims.count
         place = session.map.units_of(request.namespace).placed(request.device.encode())
         span = span_of(request.namespace, KeyRange(place, place + b"\0"))
         sent = None
         if request.level == request.LEVEL_SESSION:
-            if is_map_behind := session.is_map_behind(request.namespace):
+            is_map_behind = session.is_map_behind(request.namespace)
+            if is_map_behind:
                 session.refresh_map()
             if is_map_behind or seen.needs_leader(span) or session.map.at(request.namespace, place) is None:
                 request.level = request.LEVEL_LINEARIZABLE
@@ -278,7 +292,8 @@ class RemoteDevices:
     async def _follow(self, request: Any, name: str) -> AsyncGenerator[Any]:
         """Yields a watch's responses, reconnecting as needed. The caller updates the request's point."""
         rpc = rpc_of(request)
-        session, tried = self._session, set[str]()
+        session = self._session
+        tried = set[str]()
         attempts: retry.Attempts | None = None  # since the last response
         is_new = True
         while True:
@@ -289,7 +304,8 @@ class RemoteDevices:
                 await unary.reach(session, address)
                 async with aclosing(unary.responses(session, address, rpc.path, request)) as messages:
                     async for data in messages:
-                        response, attempts = rpc.response.FromString(data), None
+                        response = rpc.response.FromString(data)
+                        attempts = None
                         is_new = False
                         tried.clear()
                         yield response

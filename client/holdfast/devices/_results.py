@@ -210,7 +210,8 @@ class Device(_Sourced):
         pointer = "/" + text(path, "path").removeprefix("/")
         if not self._has_sources:
             return Source("unknown")
-        if (default := self.defaults.get(pointer)) and default.applies:
+        default = self.defaults.get(pointer)
+        if default and default.applies:
             return Source("group", default.group)
         if pointer in self.fallbacks:
             return Source("fallback")
@@ -275,13 +276,12 @@ class Updated(int):
 def updated_of(message: Any) -> Updated:
     updated = Updated(message.revision)
     patched = {field.name: json.loads(patch) for field, patch in message.changes.ListFields()}
-    updated.version, updated.created, updated.resent = (
-        message.version,
-        message.created,
-        patched.pop("resent", {}),
-    )
+    updated.version = message.version
+    updated.created = message.created
+    updated.resent = patched.pop("resent", {})
     is_known = message.HasField("changes") or (message.superseded and not message.repeated)
-    updated.changed, updated.superseded = patched if is_known else None, message.superseded
+    updated.changed = patched if is_known else None
+    updated.superseded = message.superseded
     return updated
 
 
@@ -294,8 +294,11 @@ def changes_of(message: Any) -> Changes:
 def desired_of(message: Any, age_ms: int) -> Desired:
     section = message.desired
     desired = Desired(json.loads(section.json or "{}"))
-    desired.revision, desired.point, desired.partial = section.revision, section.point, section.partial
-    desired.version, desired.age_ms = message.version, age_ms
+    desired.revision = section.revision
+    desired.point = section.point
+    desired.partial = section.partial
+    desired.version = message.version
+    desired.age_ms = age_ms
     desired.row_version = message.row_version if message.HasField("row_version") else None
     return desired
 
@@ -326,7 +329,8 @@ def device_of(message: Any, age_ms: int, *, with_sources: bool = True) -> Device
         object.__setattr__(device, "unverified", tuple(message.unverified))
     if message.refused_row:
         object.__setattr__(device, "refused_row", message.refused_row)
-    if given := {field.name: value for field, value in message.connection.ListFields()}:
+    given = {field.name: value for field, value in message.connection.ListFields()}
+    if given:
         object.__setattr__(device, "connection", Connection(**given))
     return device
 
@@ -344,13 +348,16 @@ def _add_sources(device: Device, message: Any) -> None:
 
 def _default(message: Any) -> Default:
     default = Default(json.loads(message.value), message.rollout, message.applies)
-    default.group, default.problem = message.group or message.rollout, message.problem or None
+    default.group = message.group or message.rollout
+    default.problem = message.problem or None
     return default
 
 
 def _section(message: Any) -> Section:
     section = Section(json.loads(message.json or "{}"))
-    section.revision, section.point, section.partial = message.revision, message.point, message.partial
+    section.revision = message.revision
+    section.point = message.point
+    section.partial = message.partial
     section.stamps = {field.path: Stamp(field.revision, field.time_ms) for field in message.fields}
     return section
 
@@ -393,7 +400,8 @@ class Doubt:
             "ambiguous": f"ordered as {used}, although {other} would differ, such as {example}",
             "similar": f"with a similar value that counts as different, such as {example}",
         }[self.kind]
-        return patches.printable(f"{self.about}: {self.count} device{'s' * (self.count != 1)} {outcome}")
+        devices = "device" if self.count == 1 else "devices"
+        return patches.printable(f"{self.about}: {self.count} {devices} {outcome}")
 
 
 @dataclass(frozen=True)
@@ -453,8 +461,8 @@ def doubt_of(message: Any) -> Doubt:
 
 
 def counts_of(message: Any, age_ms: int, *, by_one: bool) -> Counts:
-    groups = [(tuple(map(json.loads, group.values)), group.count) for group in message.groups]
-    named = [(values[0] if by_one else values, count) for values, count in groups]
+    buckets = [(tuple(map(json.loads, each.values)), each.count) for each in message.groups]
+    named = [(values[0] if by_one else values, count) for values, count in buckets]
     return Counts(message.total, named, [*map(doubt_of, message.doubts)], age_ms)
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from holdfast._shared.documents.patches import Path
-from holdfast._shared.documents.search import GROUPS_MAX, VALUE_BYTES_MAX
+from holdfast._shared.documents.search import BUCKETS_MAX, VALUE_BYTES_MAX
 
 from holdfast_node.devices.index.terms import Field
 
@@ -33,18 +33,20 @@ class _Counts:
         if len(text) > VALUE_BYTES_MAX:
             self.long += by
             return
-        if (values := self.values) is None:
+        values = self.values
+        if values is None:
             return
         if text in values:
             values[text] += by
             if not values[text]:
                 del values[text]
                 self.size_bytes -= len(text) + _VALUE_OVERHEAD_BYTES
-        elif len(values) < GROUPS_MAX:
+        elif len(values) < BUCKETS_MAX:
             values[text] = by
             self.size_bytes += len(text) + _VALUE_OVERHEAD_BYTES
         else:
-            self.values, self.size_bytes = None, 0
+            self.values = None
+            self.size_bytes = 0
 
 
 class Counters:
@@ -90,4 +92,6 @@ class Counters:
         if field is None or field.values is None:
             return None
         missing = self.devices - self.irregular - field.devices
-        return field.values | {"null": missing} if missing else field.values
+        if missing:
+            return field.values | {"null": missing}
+        return field.values

@@ -49,7 +49,8 @@ class IndexKeeper(Indexes):
     """The searchers of this node's replicas."""
 
     def __init__(self, core: NodeCore, rollout_examiner: RolloutExaminer) -> None:
-        self._core, self._rollout_examiner = core, rollout_examiner
+        self._core = core
+        self._rollout_examiner = rollout_examiner
         self._searchers: dict[Shard, Searcher] = {}
         self._sampled: dict[Shard, tuple[int, int]] = {}  # its revision and key count at the last sample
         self._key_bytes: dict[str, float] = {}  # by namespace, what its last dropped index took for each key
@@ -64,18 +65,25 @@ class IndexKeeper(Indexes):
     # ---- figures ----
 
     def size_bytes(self) -> int:
-        return sum([index.size_bytes for each in self._searchers.values() if (index := each.index)])
+        return sum([each.index.size_bytes for each in self._searchers.values() if each.index])
 
     def figures(self, namespace: str, /) -> IndexFigures | None:
         figures = IndexFigures()
         for searcher in self._searchers.values():
             if searcher.shard.entry.namespace == namespace and self._needs_index(searcher):
                 index = searcher.index
-                figures.memory_bytes += index.size_bytes if index else 0
-                figures.ready += bool(index and index.unbuilt is None)
-                figures.dropped += searcher.lacks_memory
-                figures.building += not searcher.lacks_memory and not (index and index.unbuilt is None)
-        return figures if figures.ListFields() else None
+                is_ready = index is not None and index.unbuilt is None
+                if index:
+                    figures.memory_bytes += index.size_bytes
+                if is_ready:
+                    figures.ready += 1
+                if searcher.lacks_memory:
+                    figures.dropped += 1
+                elif not is_ready:
+                    figures.building += 1
+        if not figures.ListFields():
+            return None
+        return figures
 
     def problems(self) -> list[str]:
         lacking = [each for each in self._searchers.values() if each.lacks_memory]
@@ -83,7 +91,8 @@ class IndexKeeper(Indexes):
             return []
         shards = f"{count_text(len(lacking), 'shard')} of {_names_text(lacking)}"
         text = f"node {self._core.node} has no memory for the index of {shards}, so searches there must scan"
-        if limited := [each for each in lacking if each.exceeds_quota]:
+        limited = [each for each in lacking if each.exceeds_quota]
+        if limited:
             text += f". The index would exceed the quota (--max-bytes) of {_names_text(limited)}"
         return [text]
 
@@ -120,7 +129,9 @@ class IndexKeeper(Indexes):
 
     def _unbuilt(self, searcher: Searcher) -> ShardIndex | None:
         index = searcher.index
-        return index if index and index.unbuilt is not None and self._is_here(searcher.shard) else None
+        if index and index.unbuilt is not None and self._is_here(searcher.shard):
+            return index
+        return None
 
     def _is_here(self, shard: Shard) -> bool:
         """A replica can be removed between any two steps, and its keys are then freed."""
@@ -148,7 +159,8 @@ class IndexKeeper(Indexes):
             searcher.replace_index(None)
             searcher.lacks_memory = False
             return 0
-        paths, needed_bytes = paths_in(space.indexed_paths), 0.0
+        paths = paths_in(space.indexed_paths)
+        needed_bytes = 0.0
         if searcher.index is None:
             needed_bytes = shard.state.key_count * self._key_bytes.get(space.name, KEY_BYTES_GUESS)
             searcher.exceeds_quota = needed_bytes > quota_bytes
@@ -156,15 +168,18 @@ class IndexKeeper(Indexes):
         if searcher.lacks_memory:
             return 0
         if searcher.index is None or searcher.index.paths != paths:
-            self._count(searcher, -searcher.index.size_bytes if searcher.index else 0)
+            if searcher.index:
+                self._count(searcher, -searcher.index.size_bytes)
             searcher.replace_index(partial(ShardIndex, shard.state, shard.entry.units, paths))
-        if index := searcher.index:
+        index = searcher.index
+        if index:
             index.resized = partial(self._resized, searcher) if space.limits.bytes else None
         return needed_bytes
 
     def _sample_has_document(self, shard: Shard) -> bool:
         state = shard.state
-        if self._sampled.get(shard, (0, 0)) == (progress := (state.revision, state.key_count)):
+        progress = state.revision, state.key_count
+        if self._sampled.get(shard, (0, 0)) == progress:
             return False
         self._sampled[shard] = progress
         records = (page.record_of(page.cells()[0]) for page in state.pages.sample(SAMPLE_PAGES))
@@ -187,11 +202,14 @@ class IndexKeeper(Indexes):
 
     def _drop(self, searcher: Searcher) -> int:
         """Drops a replica's index, if it has one. Returns the bytes that this frees."""
-        if (index := searcher.index) is None:
+        index = searcher.index
+        if index is None:
             return 0
-        entry, size_bytes = searcher.shard.entry, index.size_bytes
+        entry = searcher.shard.entry
+        size_bytes = index.size_bytes
         self._key_bytes[entry.namespace] = size_bytes / max(1, index.counters.devices)
-        searcher.lacks_memory, searcher.exceeds_quota = True, self._is_over_quota(searcher)
+        searcher.lacks_memory = True
+        searcher.exceeds_quota = self._is_over_quota(searcher)
         searcher.replace_index(None)
         self._count(searcher, -size_bytes)
         log.warning("devices.index_dropped namespace=%s group=%d", entry.namespace, entry.group)
@@ -205,13 +223,17 @@ class IndexKeeper(Indexes):
         self._quota_left = {space.name: space.limits.bytes for space in spaces if space.limits.bytes}
         for shard, searcher in self._searchers.items():
             if shard.entry.namespace in self._quota_left and self._is_here(shard):
-                state, index = shard.state, searcher.index
+                state = shard.state
+                index = searcher.index
                 # The targets of a split, merge or move count the keys of their source.
-                keys_bytes = 0 if state.sealed else min(state.sizes.memory_bytes, state.byte_count)
-                self._count(searcher, keys_bytes + (index.size_bytes if index else 0))
+                if not state.sealed:
+                    self._count(searcher, min(state.sizes.memory_bytes, state.byte_count))
+                if index:
+                    self._count(searcher, index.size_bytes)
 
     def _count(self, searcher: Searcher, more_bytes: int) -> None:
-        if (name := searcher.shard.entry.namespace) in self._quota_left:
+        name = searcher.shard.entry.namespace
+        if name in self._quota_left:
             self._quota_left[name] -= more_bytes
 
     def _is_over_quota(self, searcher: Searcher) -> bool:

@@ -48,7 +48,9 @@ def terms_for(index: ShardIndex, query: DeviceSearch, selection: Selection) -> s
         kins = _kins_for(index, condition, needs_doubts=not query.rollout)
         if kins is not None and len(kins) <= TERMS_MAX:
             choices.append({term_of(condition.path, kin) for kin in kins})
-    return min(choices, key=index.weight) | of_marks | {IRREGULAR} if choices else None
+    if not choices:
+        return None
+    return min(choices, key=index.weight) | of_marks | {IRREGULAR}
 
 
 def _kins_for(index: ShardIndex, condition: Condition, *, needs_doubts: bool) -> set[str] | None:
@@ -63,9 +65,13 @@ def _kins_for(index: ShardIndex, condition: Condition, *, needs_doubts: bool) ->
         is_label = path[0] == "labels" and len(path) == 2
         if not is_label or (is_candidate(None) and not index.counters.is_in_all(path)):
             return None
-    if (kins := condition.kins()) is not None:
-        return kins if is_candidate(None) else kins - {MISSING_KIN}
-    if (counts := index.counters.values(path)) is None:
+    kins = condition.kins()
+    if kins is not None:
+        if is_candidate(None):
+            return kins
+        return kins - {MISSING_KIN}
+    counts = index.counters.values(path)
+    if counts is None:
         return None
     kins = {kin_of(value) for value in map(patches.loads, counts) if is_candidate(value)}
     if index.counters.long_values(path):
@@ -75,11 +81,14 @@ def _kins_for(index: ShardIndex, condition: Condition, *, needs_doubts: bool) ->
 
 def counts_for(index: ShardIndex, search: Search) -> Mapping[str, int] | None:
     """Returns the argument for `Search.tally_of`, if the counters know all that the search reads."""
-    selection, paths = search.selection, _paths_of(search)
+    selection = search.selection
+    paths = _paths_of(search)
     if index.unbuilt is not None or not selection.is_by_values or len(paths) > 1:
         return None
     if selection.takes_deleted:
-        return _counts_in(index.counters if selection.takes_live else index.deleted_counters, paths)
+        if selection.takes_live:
+            return _counts_in(index.counters, paths)
+        return _counts_in(index.deleted_counters, paths)
     of_all = _counts_in(index.counters, paths)
     of_deleted = _counts_in(index.deleted_counters, paths)
     if of_all is None or of_deleted is None:
@@ -97,7 +106,8 @@ def _counts_in(counters: Counters, paths: list[Path]) -> Mapping[str, int] | Non
 
 def advice_for(index: ShardIndex, search: Search, namespace: str) -> str:
     """Returns why an index that is complete has not narrowed a search, and what would help."""
-    if obstacle := _obstacle_to_counting(index.counters, search):
+    obstacle = _obstacle_to_counting(index.counters, search)
+    if obstacle:
         return obstacle
     conditions = search.selection.conditions
     helpful = [each.path for each in conditions] or search.by[: len(search.by) == 1]

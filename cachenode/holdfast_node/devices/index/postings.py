@@ -33,21 +33,26 @@ class Postings:
             self._replace(0, 0, [posting])
             return
         at = max(0, bisect_right(self._firsts, posting.rstrip(b"\0")) - 1)
-        chunk, width = self._chunks[at], self._widths[at]
+        chunk = self._chunks[at]
+        width = self._widths[at]
         if len(posting) > width or len(chunk) >= CHUNK_BYTES_MAX:
             self._replace(at, at + 1, sorted([*self._unpacked(at), posting.rstrip(b"\0")]))
             return
-        offset = _offset_in(chunk, width, posting := posting.ljust(width, b"\0"))
+        posting = posting.ljust(width, b"\0")
+        offset = _offset_in(chunk, width, posting)
         self._set(at, b"".join((chunk[:offset], posting, chunk[offset:])), offset)
 
     def remove(self, posting: bytes) -> None:
         """Removes one occurrence of a string. Raises LookupError if there is none."""
-        at = bisect_right(self._firsts, posting := posting.rstrip(b"\0")) - 1
-        chunk, width = self._chunks[at], self._widths[at]
+        posting = posting.rstrip(b"\0")
+        at = bisect_right(self._firsts, posting) - 1
+        chunk = self._chunks[at]
+        width = self._widths[at]
         offset = _offset_in(chunk, width, posting)
         if chunk[offset : offset + width] != posting.ljust(width, b"\0"):
             raise LookupError(posting)
-        self._set(at, chunk := chunk[:offset] + chunk[offset + width :], offset)
+        chunk = chunk[:offset] + chunk[offset + width :]
+        self._set(at, chunk, offset)
         if len(chunk) < CHUNK_BYTES_MAX // 8:
             joined = range(at, min(at + 2, len(self._chunks)))
             self._replace(joined.start, joined.stop, [it for each in joined for it in self._unpacked(each)])
@@ -56,7 +61,9 @@ class Postings:
         """Yields the strings from `first` on, without trailing zeros. Nothing may change meanwhile."""
         first = first.rstrip(b"\0")
         for at in range(max(0, bisect_left(self._firsts, first) - 1), len(self._chunks)):
-            chunk, width = self._chunks[at], self._widths[at]
+            chunk = self._chunks[at]
+            assert chunk, "each chunk has at least one string"
+            width = self._widths[at]
             for offset in range(_offset_in(chunk, width, first), len(chunk), width):
                 yield chunk[offset : offset + width].rstrip(b"\0")
 
@@ -65,7 +72,8 @@ class Postings:
         return bisect_left(self._firsts, end) - bisect_left(self._firsts, start)
 
     def _unpacked(self, at: int) -> list[bytes]:
-        chunk, width = self._chunks[at], self._widths[at]
+        chunk = self._chunks[at]
+        width = self._widths[at]
         return [chunk[offset : offset + width].rstrip(b"\0") for offset in range(0, len(chunk), width)]
 
     def _set(self, at: int, chunk: bytes, changed_offset: int) -> None:
@@ -83,19 +91,22 @@ class Postings:
             for part, width in zip(parts, widths, strict=True)
         ]
         self._data_bytes += sum(map(len, chunks)) - sum(map(len, self._chunks[start:stop]))
-        self._chunks[start:stop], self._widths[start:stop] = chunks, widths
+        self._chunks[start:stop] = chunks
+        self._widths[start:stop] = widths
         self._firsts[start:stop] = [part[0].rstrip(b"\0") for part in parts]
 
 
 def _divided(postings: list[bytes]) -> list[list[bytes]]:
-    if (half := len(postings) // 2) and len(postings) * max(map(len, postings)) >= CHUNK_BYTES_MAX:
+    half = len(postings) // 2
+    if half and len(postings) * max(map(len, postings)) >= CHUNK_BYTES_MAX:
         return _divided(postings[:half]) + _divided(postings[half:])
     return [postings]
 
 
 def _offset_in(chunk: bytes, width: int, posting: bytes) -> int:
     """Returns the offset of the first padded string that is not below `posting`."""
-    low, high = 0, len(chunk) // width
+    low = 0
+    high = len(chunk) // width
     while low < high:
         middle = (low + high) >> 1
         if chunk[middle * width : middle * width + width] < posting:

@@ -42,7 +42,8 @@ class Searcher:
     _index: ShardIndex | None = None
 
     def __init__(self, shard: Shard, rollout_examiner: RolloutExaminer) -> None:
-        self.shard, self._rollout_examiner = shard, rollout_examiner
+        self.shard = shard
+        self._rollout_examiner = rollout_examiner
 
     @property
     def index(self) -> ShardIndex | None:
@@ -60,31 +61,28 @@ class Searcher:
         """Returns a scan's page with only the devices for the caller, and a tally. This is `Shard.search`."""
         assert isinstance(op.feature, bytes), "it has a search"
         assert op.range is not None, "it is a scan"
-        if len(op.feature) > QUERY_BYTES_MAX:
-            raise invalid("scan.device_search", f"has more than {QUERY_BYTES_MAX} bytes")
-        try:
-            query = DeviceSearch.FromString(op.feature)
-        except DecodeError:
-            raise invalid("scan.device_search", "is for nodes: call Devices.Find or Count") from None
-        if self.shard.state.level < SAFE_DEFAULTS_LEVEL and not query.selection.deleted_rows:
-            # The shards of 0.7.0 include them, and its nodes rely on that for an export.
-            query.selection.deleted_rows = WITH_DELETED_ROWS
-        if self.shard.state.policy.mirror.is_copy:  # its reports are as recent as the rest of its data
-            query.ClearField("home")
-        search, units = Search(query), self.shard.entry.units
+        query = self._query_of(op.feature)
+        search = Search(query)
+        units = self.shard.entry.units
         index = self.index if query.may_use_index else None
         is_count = not (query.limit or query.rollout)
-        if index and is_count and (counted := self._counted(index, op, search, hide_at)):
-            return counted
-        terms = planning.terms_for(index, query, search.selection) if index else None
-        candidates = index.candidates(terms, op.range) if index and terms is not None else None
+        if index and is_count:
+            counted = self._counted(index, op, search, hide_at)
+            if counted:
+                return counted
+        candidates = None
+        if index:
+            terms = planning.terms_for(index, query, search.selection)
+            if terms is not None:
+                candidates = index.candidates(terms, op.range)
         page = self.shard.state.read(op, hide_at, now_ms, candidates).page
         assert page is not None, "a scan has one"
         examiner: Examiner = search
         if query.rollout:
             examiner = self._rollout_examiner(query, self.shard.groups, self.shard.state.policy.device_rules)
         items = page.items
-        result = examiner.run(items, now_ms, query.limit, HASH_BYTES if units and units.hashed else 0)
+        key_offset = HASH_BYTES if units and units.hashed else 0
+        result = examiner.run(items, now_ms, query.limit, key_offset)
         lists_all = search.selection.is_open and search.selection.takes_live and query.limit
         if not query.rollout and not lists_all:
             is_narrowed = index is not None and index.unbuilt is None and candidates is not None
@@ -92,13 +90,31 @@ class Searcher:
                 reason = self._why_scan(search) if query.may_use_index else _NOT_PERMITTED
                 result.tally.scan.CopyFrom(DeviceScan(devices=result.examined, reason=reason))
         self.has_devices |= bool(result.work)
+        following = page.next
+        if result.examined < len(items):
+            following = items[result.examined].key
         return Page(
             tuple([items[at] for at in result.matches]),
-            items[result.examined].key if result.examined < len(items) else page.next,
+            following,
             result.tally.SerializeToString(),
             len(op.feature) + result.work,
             is_count=not query.limit,
         )
+
+    def _query_of(self, encoded: bytes) -> DeviceSearch:
+        """Decodes a scan's search, and adapts it to this shard. Raises INVALID."""
+        if len(encoded) > QUERY_BYTES_MAX:
+            raise invalid("scan.device_search", f"has more than {QUERY_BYTES_MAX} bytes")
+        try:
+            query = DeviceSearch.FromString(encoded)
+        except DecodeError:
+            raise invalid("scan.device_search", "is for nodes: call Devices.Find or Count") from None
+        if self.shard.state.level < SAFE_DEFAULTS_LEVEL and not query.selection.deleted_rows:
+            # The shards of 0.7.0 include them, and its nodes rely on that for an export.
+            query.selection.deleted_rows = WITH_DELETED_ROWS
+        if self.shard.state.policy.mirror.is_copy:  # its reports are as recent as the rest of its data
+            query.ClearField("home")
+        return query
 
     def _counted(self, index: ShardIndex, op: Op, search: Search, hide_at: int) -> Page | None:
         """Answers a count of the whole shard from the counters, if they can tell."""
@@ -106,9 +122,11 @@ class Searcher:
         is_whole = op.among is None and op.range is not None and op.range.covers(shard.entry.range)
         if not is_whole or shard.state.pages.deadlines.has_due(hide_at):
             return None
-        if (counts := planning.counts_for(index, search)) is None or (
-            tally := search.tally_of(counts)
-        ) is None:
+        counts = planning.counts_for(index, search)
+        if counts is None:
+            return None
+        tally = search.tally_of(counts)
+        if tally is None:
             return None
         return Page((), b"", tally.SerializeToString(), KEY_WORK * len(counts), is_count=True)
 

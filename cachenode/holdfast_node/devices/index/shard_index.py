@@ -47,10 +47,13 @@ class ShardIndex:
     resized: Callable[[int], None] | None = None
 
     def __init__(self, state: State, units: Units | None, paths: Sequence[Path]) -> None:
-        self.state, self.paths, self.counters = state, paths, Counters(paths)
+        self.state = state
+        self.paths = paths
+        self.counters = Counters(paths)
         self.deleted_counters = Counters(paths)
         self.unbuilt: bytes | None = b""
-        self._reader, self._postings = Reader(paths), Postings()
+        self._reader = Reader(paths)
+        self._postings = Postings()
         is_hashed = units is not None and units.hashed
         self._key_offset = HASH_BYTES if is_hashed else 0
         self._stem_bytes = HASHED_STEM_BYTES if units and is_hashed and not units.parts else None
@@ -66,7 +69,8 @@ class ShardIndex:
 
     def build_step(self) -> None:
         assert self.unbuilt is not None, "it is being built"
-        items, self.unbuilt = self.state.pages.items(self.unbuilt), None
+        items = self.state.pages.items(self.unbuilt)
+        self.unbuilt = None
         for number, (place, record) in enumerate(items):
             if number == BUILD_KEYS or not self.is_open:
                 self.unbuilt = place
@@ -125,11 +129,10 @@ class ShardIndex:
 
     def candidates(self, terms: Collection[bytes], span: KeyRange) -> Iterator[KeyRange]:
         """Yields ascending parts of `span` that hold all its documents with one of the terms."""
-        built = (
-            span
-            if self.unbuilt is None
-            else KeyRange(span.start, min(self.unbuilt, span.end or self.unbuilt))
-        )
+        if self.unbuilt is None:
+            built = span
+        else:
+            built = KeyRange(span.start, min(self.unbuilt, span.end or self.unbuilt))
         if self.unbuilt is None or built.start < built.end:
             for stem, _ in groupby(heapq.merge(*(self._stems(term, built.start) for term in terms))):
                 if built.end and stem >= built.end:

@@ -81,14 +81,16 @@ class Reader:
     """Reads documents for an index with these named paths."""
 
     def __init__(self, paths: Sequence[Path]) -> None:
-        self._paths, self._readers = paths, [reader_of(path) for path in paths]
+        self._paths = paths
+        self._readers = [reader_of(path) for path in paths]
         self._sections = {path[0] for path in paths}
 
     def facts(self, record: bytes | None) -> Facts | None:
         """Returns None unless a key's record holds a document. It runs twice for each write."""
         if record is None or not record.startswith(_PREFIXES, HEADER_BYTES):  # before a value is copied
             return None
-        if (stored := record_in(record[HEADER_BYTES:])) is None:
+        stored = record_in(record[HEADER_BYTES:])
+        if stored is None:
             return None
         marks = [each.id for each in stored.marks[:]] if stored.marks else []
         is_deleted = rows.is_gone(stored)
@@ -103,8 +105,11 @@ class Reader:
     def fields(self, facts: Facts) -> set[Field] | None:
         """Returns a document's labels and named paths, or None if it is irregular."""
         labels = facts.labels
+        if labels is None:
+            return None
         try:
-            if labels is None or len(named := patches.loads(labels or "{}")) > LABELS_MAX:
+            named = patches.loads(labels or "{}")
+            if len(named) > LABELS_MAX:
                 return None
             # No node writes other labels than these, and a search may read such ones in two ways.
             if patches.encoded(named) != (labels or "{}") or not _TEXT.issuperset(map(type, named.values())):
@@ -127,7 +132,9 @@ def terms_of(facts: Facts, fields: set[Field] | None) -> set[bytes]:
 
 
 def terms_of_marks(facts: Facts | None) -> set[bytes]:
-    return set() if facts is None else set(map(term_of_mark, facts.marks))
+    if facts is None:
+        return set()
+    return set(map(term_of_mark, facts.marks))
 
 
 def _is_too_deep(text: str) -> bool:
@@ -139,12 +146,15 @@ def _is_too_deep(text: str) -> bool:
 
 
 def _json_of(value: object) -> str:
-    return encode_basestring(value) if type(value) is str else patches.dumps(value)
+    if type(value) is str:
+        return encode_basestring(value)
+    return patches.dumps(value)
 
 
 def _field_of(path: Path, text: str) -> Field:
-    is_short = len(text) + len(path[-1]) <= VALUE_BYTES_MAX
-    return (_remembered_field if is_short else _remembered_field.__wrapped__)(path, text)
+    if len(text) + len(path[-1]) <= VALUE_BYTES_MAX:
+        return _remembered_field(path, text)
+    return _remembered_field.__wrapped__(path, text)
 
 
 @lru_cache(maxsize=1024)

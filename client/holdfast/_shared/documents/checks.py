@@ -33,11 +33,13 @@ def _checked_fields(kind: Any) -> list[str]:
 def check_request(request: Any) -> None:
     """Validates the request fields that several Devices methods share. Raises INVALID."""
     for name in _checked_fields(request.__class__):
-        if not (text := getattr(request, name)):
-            if name == "device":
-                raise invalid("device", "is required")
-        elif (size := len(text.encode())) > _BYTES_MAX[name]:
-            raise invalid(name, f"has {size} bytes, at most {_BYTES_MAX[name]} are allowed")
+        text = getattr(request, name)
+        if text:
+            size = len(text.encode())
+            if size > _BYTES_MAX[name]:
+                raise invalid(name, f"has {size} bytes, at most {_BYTES_MAX[name]} are allowed")
+        elif name == "device":
+            raise invalid("device", "is required")
     if type(request) is pb.DevicesGetRequest:
         views.check(request.view)
     if type(request) is pb.DevicesWatchRequest and request.section not in ("", *SECTIONS):

@@ -33,5 +33,9 @@ def _text_of(value: Any) -> str:
     if type(value) is list:
         return f"[{','.join(map(_text_of, value))}]"
     if type(value) is float:
-        return str(int(value)) if value.is_integer() else f"{value:.6g}"
-    return f'"{unicodedata.normalize("NFC", value)}"' if type(value) is str else str(value)
+        if value.is_integer():
+            return str(int(value))
+        return f"{value:.6g}"
+    if type(value) is str:
+        return f'"{unicodedata.normalize("NFC", value)}"'
+    return str(value)

@@ -36,14 +36,22 @@ class Field(NamedTuple):
 
 def split_kind(title: str) -> tuple[str, str] | None:
     """Returns the name and the kind of a title that ends with :text or :number."""
-    return (typed[1], typed[2].lower()) if (typed := _KIND.fullmatch(title)) else None
+    typed = _KIND.fullmatch(title)
+    if not typed:
+        return None
+    return (typed[1], typed[2].lower())
 
 
 def field_of(name: str) -> Field | None:
     """Returns the field that a column names, or None unless the name begins with a section."""
-    if not (field := _FIELD.fullmatch(name)):
+    field = _FIELD.fullmatch(name)
+    if not field:
         return None
-    return Field(SECTIONS[field[1].lower()], path_of(field[3], field[2]) if field[2] else (), field[2] or "")
+    section = SECTIONS[field[1].lower()]
+    sign = field[2]
+    if not sign:
+        return Field(section, (), "")
+    return Field(section, path_of(field[3], sign), sign)
 
 
 def path_of(text: str, sign: str) -> patches.Path:
@@ -52,7 +60,8 @@ def path_of(text: str, sign: str) -> patches.Path:
 
 def put(section: Any, path: patches.Path, value: Any) -> None:
     """Adds a cell to a section, or raises RowError. Without a path, the value is an object."""
-    for name, inner in ({path[-1]: value} if path else value).items():
+    members = {path[-1]: value} if path else value
+    for name, inner in members.items():
         values = section
         for step in path[:-1]:
             values = values.setdefault(step, {}) if type(values) is dict else None
@@ -65,7 +74,8 @@ def labels_of(tags: patches.Json) -> patches.Json:
     """Converts tags or attributes to labels, joining paths with slashes and turning values into text."""
     labels: patches.Json = {}
     for path, value in patches.fields(tags).items():
-        if (name := "/".join(path)) in labels:
+        name = "/".join(path)
+        if name in labels:
             raise RowError(f"two values would become the label {patches.printable(patches.dumps(name[:80]))}")
         labels[name] = value if value is None or type(value) is str else patches.dumps(value)
     return labels
@@ -98,9 +108,13 @@ def json_of(text: str | bytes) -> Any:
 def column_of(at: int, title: str, *, is_padded: bool) -> Column:
     """Any title but desired, desired/PATH and labels/NAME is the name of a setting, even reported/mode."""
     name, kind = split_kind(title) or (title, "auto")
-    if name.lower().startswith(("desired/", "labels/")) and (field := field_of(name)):
-        return Column(at, field.section, field.path, kind, is_padded)
-    return Column(at, "desired", () if title.lower() == "desired" else (title,))
+    if name.lower().startswith(("desired/", "labels/")):
+        field = field_of(name)
+        if field:
+            return Column(at, field.section, field.path, kind, is_padded)
+    if title.lower() == "desired":
+        return Column(at, "desired", ())
+    return Column(at, "desired", (title,))
 
 
 class RowReader:
@@ -115,7 +129,8 @@ class RowReader:
         sections: dict[str, patches.Json] = {"desired": {}, "labels": {}}
         try:
             for column in self._columns:
-                if (value := _value_of(column, cells[column.at])) is not None:
+                value = _value_of(column, cells[column.at])
+                if value is not None:
                     put(sections[column.section], column.path, value)
             desired = patches.dumps(patches.checked(sections["desired"], "desired"))
             if not self.has_labels:

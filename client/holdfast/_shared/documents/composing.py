@@ -27,9 +27,12 @@ class Composed(NamedTuple):
 
 
 def compose(own: Json, offers: Iterable[Offer], unset: PathSet) -> Composed:
-    desired, sources = patches.merged({}, own), {}
+    desired = patches.merged({}, own)
+    sources = {}
     for group, defaults in offers:
-        allowed = {at: it for at, it in defaults.items() if not unset.overlaps(at)} if unset else defaults
+        allowed = defaults
+        if unset:
+            allowed = {at: it for at, it in defaults.items() if not unset.overlaps(at)}
         for path, default in allowed.items():
             if _fill(desired, path, default.value):
                 sources[path] = group, default
@@ -60,7 +63,9 @@ def _remove(values: Json, path: Path) -> None:
     name = path[0]
     if len(path) == 1:
         values.pop(name, None)
-    elif type(inner := values.get(name)) is dict and path[1] in inner:
+        return
+    inner = values.get(name)
+    if type(inner) is dict and path[1] in inner:
         _remove(inner, path[1:])
         if not inner:
             del values[name]
@@ -70,8 +75,10 @@ def offers_of_groups(rules: Sequence[GroupRule], trials: Trials, winners: Mappin
     """Returns what a device's groups offer. `rules` is the result of `Groups.of_device`."""
     offers: list[tuple[GroupRule, Mapping[Path, Default]]] = []
     for rule in rules:
-        is_tried = trials and any(each.id in trials for each in rule.candidates)
-        offers.append((rule, rule.defaults_with(trials) if is_tried else rule.defaults))
+        if trials and any(each.id in trials for each in rule.candidates):
+            offers.append((rule, rule.defaults_with(trials)))
+        else:
+            offers.append((rule, rule.defaults))
     if winners:
         won = [(rule, {at: it[at] for at in it if winners.get(at) == rule.name}) for rule, it in offers]
         offers = sorted(won + offers, key=lambda each: -each[0].present_priority)

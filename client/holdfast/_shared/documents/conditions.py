@@ -29,8 +29,10 @@ VERDICTS_MAX: Final = 1000
 
 type Doubt = "DeviceDoubt.Kind.ValueType"
 Verdict = tuple[bool, Doubt]
-CLEAR, MISSING = DeviceDoubt.KIND_UNSPECIFIED, DeviceDoubt.KIND_MISSING
-INCOMPARABLE, AMBIGUOUS = DeviceDoubt.KIND_INCOMPARABLE, DeviceDoubt.KIND_AMBIGUOUS
+CLEAR = DeviceDoubt.KIND_UNSPECIFIED
+MISSING = DeviceDoubt.KIND_MISSING
+INCOMPARABLE = DeviceDoubt.KIND_INCOMPARABLE
+AMBIGUOUS = DeviceDoubt.KIND_AMBIGUOUS
 SIMILAR = DeviceDoubt.KIND_SIMILAR
 
 _ORDERS: Final[dict[str, Callable[[Any, Any], bool]]] = {
@@ -62,7 +64,8 @@ def path_of(text: str, field: str) -> patches.Path:
     if len(text.encode()) > BYTES_MAX:
         raise invalid(field, f"a path has at most {BYTES_MAX} bytes")
     is_quoted = text.startswith('"')
-    path = patches.path_of("/" + (_json(text, field) if is_quoted else text).removeprefix("/"))
+    unquoted = _json(text, field) if is_quoted else text
+    path = patches.path_of("/" + unquoted.removeprefix("/"))
     if path[0] == connections.ROOT:
         if len(path) != 2 or path[1] not in connections.FIELDS:
             raise invalid(field, f"connection/ must be followed by one of {', '.join(connections.FIELDS)}")
@@ -82,7 +85,8 @@ def _guess(text: str) -> str:
     first = names[0].lower() if names else ""
     if first.startswith("connect"):
         return "connection/state"
-    if (root := "labels" if first in ("tags", "attributes", "label") else first) in ROOTS:
+    root = "labels" if first in ("tags", "attributes", "label") else first
+    if root in ROOTS:
         return "/".join([root, *(names[1:] or ["firmware"])])
     if names == [text]:  # a bare name, as --label takes it
         return f"reported/{text} or labels/{text}"
@@ -120,7 +124,8 @@ def _version(text: str) -> tuple[Any, ...] | None:
 
     For example, 1.2-rc1 < 1.2 = 1.2.0 < 1.10.
     """
-    if not (match := _VERSION.fullmatch(text)):
+    match = _VERSION.fullmatch(text)
+    if not match:
         return None
     numbers = [int(part) for part in match[1].split(".")]
     while numbers and not numbers[-1]:
@@ -142,7 +147,9 @@ def kin_of(value: Any) -> str:
         return _COMPOUND_KIN
     if value is None:
         return MISSING_KIN
-    return _loose(patches.dumps(int(value) if type(value) is float and value.is_integer() else value))
+    if type(value) is float and value.is_integer():
+        value = int(value)
+    return _loose(patches.dumps(value))
 
 
 def _is_same(one: Any, other: Any) -> bool:
@@ -161,11 +168,15 @@ class _Order:
     """One of < <= > >= with its right side, which is a number or a string. `word` is how that is written."""
 
     def __init__(self, sign: str, bound: Any, word: str) -> None:
-        self._holds, self._bound, self._word = _ORDERS[sign], bound, word
-        self._version, self._natural = _version(word), _natural(word)
+        self._holds = _ORDERS[sign]
+        self._bound = bound
+        self._word = word
+        self._version = _version(word)
+        self._natural = _natural(word)
 
     def judge(self, value: Any) -> Verdict:
-        holds, is_number = self._holds, type(self._bound) in (int, float)
+        holds = self._holds
+        is_number = type(self._bound) in (int, float)
         if type(value) in (int, float) and is_number:
             verdict = holds(value, self._bound)
             # A user who writes 1.10 may mean a version.
@@ -177,19 +188,24 @@ class _Order:
             value = str(int(value))
         if type(value) is not str or len(value) > ORDERED_CHARS_MAX:
             return False, INCOMPARABLE
-        if (as_version := self._as_version(value)) is not None:
+        as_version = self._as_version(value)
+        if as_version is not None:
             may_differ = is_number and value.replace(".", "", 1).isdigit()
             is_clear = not may_differ or holds(float(value), self._bound) == as_version
             return as_version, CLEAR if is_clear else AMBIGUOUS
         if is_number and _NUMBER.fullmatch(value):  # one of the two is negative, or has an exponent
             return holds(float(value), self._bound), CLEAR
         is_text = not (is_number or self._version or _version(value))
-        return (holds(_natural(value), self._natural), CLEAR) if is_text else (False, INCOMPARABLE)
+        if is_text:
+            return (holds(_natural(value), self._natural), CLEAR)
+        return (False, INCOMPARABLE)
 
     def _as_version(self, text: str) -> bool | None:
         """Compares the text with the bound as versions. Returns None if either is not a version."""
         version = self._version and _version(text)
-        return self._holds(version, self._version) if version else None
+        if not version:
+            return None
+        return self._holds(version, self._version)
 
 
 def _fields_in_order(sign: str, value: Any, other: Any) -> Verdict:
@@ -229,8 +245,9 @@ class Comparison:
         if value is None or other is None:
             return False, MISSING
         if sign in _ORDERS:
-            are_floats = type(value) is float and type(other) is float
-            return _fields_in_order(sign, other if are_floats and self._agree(value, other) else value, other)
+            if type(value) is float and type(other) is float and self._agree(value, other):
+                value = other
+            return _fields_in_order(sign, value, other)
         if sign == "has":
             if type(value) is not list:
                 return False, INCOMPARABLE
@@ -248,7 +265,9 @@ class Comparison:
         has_container = type(value) in (list, dict) or (sign != "in" and type(other) in (list, dict))
         if has_container and type(value) not in map(type, wanted):
             return False, INCOMPARABLE
-        return sign == "!=", SIMILAR if any(_are_similar(value, each) for each in wanted) else CLEAR
+        if any(_are_similar(value, each) for each in wanted):
+            return sign == "!=", SIMILAR
+        return sign == "!=", CLEAR
 
     def _agree(self, value: Any, other: Any) -> bool:
         """Compares as the delta does, where only a report may be rounded or have additional fields."""
@@ -268,16 +287,20 @@ def _refusal(text: str, why: str) -> HoldfastError:
 
 def condition_of(text: str) -> Condition | Comparison:
     """Parses a condition. Raises INVALID for the field `where` if it is malformed."""
-    if (size := len(checked_text(text, "where").encode())) > BYTES_MAX:
+    size = len(checked_text(text, "where").encode())
+    if size > BYTES_MAX:
         raise invalid("where", f"a condition has {size} bytes, at most {BYTES_MAX} are allowed")
-    if not (match := _CONDITION.fullmatch(text.strip())):
+    match = _CONDITION.fullmatch(text.strip())
+    if not match:
         raise _refusal(
             text,
             "is not PATH, one of = != < <= > >= has in, and VALUE, such as reported/firmware<1.2."
             " PATH=null finds the devices without a field",
         )
     path = path_of(match[1], "where")
-    sign = "=" if match[2] == "==" else match[2] or match[3]
+    sign = match[2] or match[3]
+    if match[2] == "==":
+        sign = "="
     operand = match[4]
     if not _is_like_path(operand):
         return Condition(text, path, sign, operand)
@@ -330,7 +353,8 @@ class Condition:
         written = [operand if self._word is None else self._word]
         self._values = [self._value]
         if self._operator == "in":
-            written, self._values = json.loads(operand, parse_int=str, parse_float=str), self._value
+            written = json.loads(operand, parse_int=str, parse_float=str)
+            self._values = self._value
         self._texts = {
             str(each).lower() if type(value) is bool else each
             for each, value in zip(written, self._values, strict=True)
@@ -385,14 +409,16 @@ class Condition:
         """
         if type(value) is not str or len(value) > ORDERED_CHARS_MAX:
             return self._verdict(value)
-        if (verdict := self._verdicts.get(value)) is None:
+        verdict = self._verdicts.get(value)
+        if verdict is None:
             if len(self._verdicts) >= VERDICTS_MAX:
                 self._verdicts.clear()
             verdict = self._verdicts[value] = self._verdict(value)
         return verdict
 
     def _verdict(self, value: Any) -> Verdict:
-        kind, wanted = self._operator, self._values
+        kind = self._operator
+        wanted = self._values
         if value is None and (kind == "has" or None not in wanted):
             return False, MISSING
         if kind in _ORDERS:
@@ -403,7 +429,8 @@ class Condition:
             return False, INCOMPARABLE
         if self._equals(value):
             return kind != "!=", CLEAR
-        return kind == "!=", SIMILAR if self._resembles(value) else CLEAR
+        doubt = SIMILAR if self._resembles(value) else CLEAR
+        return kind == "!=", doubt
 
     def _resembles(self, value: Any) -> bool:
         """Returns whether an unequal value is so close to the operand that the user may have meant it."""
@@ -413,7 +440,8 @@ class Condition:
             return False
         if _loose(value) in self._loose_texts:
             return True
-        if len(parts := self._pattern) < 2:
+        parts = self._pattern
+        if len(parts) < 2:
             return False
         return value.startswith(parts[0]) and value.endswith(parts[-1]) and all(p in value for p in parts)
 

@@ -26,8 +26,10 @@ class Confirmations:
     """
 
     def __init__(self, record: DeviceRecord) -> None:
-        self._record, self._doubts = record, marks.doubted(record)
-        self.desired, self._reported = marks.values_of(record.desired), marks.values_of(record.reported)
+        self._record = record
+        self._doubts = marks.doubted(record)
+        self.desired = marks.values_of(record.desired)
+        self._reported = marks.values_of(record.reported)
 
     def objection(self, path: Path, wanted: Any, deleted: Any = None) -> str:
         """Returns why the device's report does not confirm a field's value, or "" if it does.
@@ -37,7 +39,8 @@ class Confirmations:
             wanted: The desired value, or None for a deletion.
             deleted: The value that an undo has deleted, which no mark keeps.
         """
-        actual, name = patches.at(self._reported, path), patches.where(path)
+        actual = patches.at(self._reported, path)
+        name = patches.where(path)
         if any(marks.overlap(path, each) for each in self._doubts):
             return f"it has not confirmed {name} since the last change"
         if wanted is None:
@@ -48,10 +51,12 @@ class Confirmations:
             return f"its report of {name} came from a backup, a mirror or an import"
         if is_confirmed:
             return ""
-        said = "nothing" if actual is None else patches.printable(patches.dumps(actual)[:SHOWN_CHARS_MAX])
-        return f"it reports {said} for {name}" + (
-            ", which was deleted: set a value" if wanted is None else ""
-        )
+        said = "nothing"
+        if actual is not None:
+            said = patches.printable(patches.dumps(actual)[:SHOWN_CHARS_MAX])
+        if wanted is None:
+            return f"it reports {said} for {name}, which was deleted: set a value"
+        return f"it reports {said} for {name}"
 
     def _is_left_over(self, path: Path, actual: Any, deleted: Any) -> bool:
         """Returns whether the report still has the deleted value, or is older than the deletion."""
@@ -101,15 +106,18 @@ class Confirmations:
     def unconfirmed(self, mark: Mark) -> list[Path]:
         """Returns the fields that this rollout or its undo has sent and the device has not confirmed."""
         sent = {each.path: each.value for each in marks.restored_of(mark)}
-        for field in marks.fields_of(mark) if mark.HasField("fetched_ms") else ():
-            if field.holder == Holder.ROLLOUT:
-                # `desired` also lacks a value that the device has acknowledged by clearing it.
-                actual = patches.at(self._reported, field.path)
-                sent[field.path] = None if patches.agrees(field.predecessor, actual) else actual
+        if mark.HasField("fetched_ms"):
+            for field in marks.fields_of(mark):
+                if field.holder == Holder.ROLLOUT:
+                    # `desired` also lacks a value that the device has acknowledged by clearing it.
+                    actual = patches.at(self._reported, field.path)
+                    sent[field.path] = None if patches.agrees(field.predecessor, actual) else actual
         paths = []
         for path, value in sent.items():
-            present = patches.at(self.desired, path)
-            if self.objection(path, value if present is None else present):
+            wanted = patches.at(self.desired, path)
+            if wanted is None:
+                wanted = value
+            if self.objection(path, wanted):
                 paths.append(path)
         return paths
 
@@ -132,7 +140,8 @@ def beyond_delta(record: DeviceRecord) -> list[Path]:
     """Returns the fields that rollouts have left out of sync, although the delta lacks them."""
     if not record.marks:
         return []
-    confirmations, paths = Confirmations(record), set(marks.doubted(record))
+    confirmations = Confirmations(record)
+    paths = set(marks.doubted(record))
     for mark in record.marks[:]:
         paths.update(
             path

@@ -25,7 +25,10 @@ def run_in(value: bytes, home: int) -> int:
 
     `value` is the value of `BRIDGE_KEY`.
     """
-    return RUN.unpack_from(value)[0] ^ home if len(value) >= RUN.size else 0
+    if len(value) < RUN.size:
+        return 0
+    stored: int = RUN.unpack_from(value)[0]
+    return stored ^ home
 
 
 def fields_of(record: DeviceRecord, run: int) -> dict[str, Any]:
@@ -33,17 +36,16 @@ def fields_of(record: DeviceRecord, run: int) -> dict[str, Any]:
     connection = record.connection
     fields: dict[str, Any] = {"state": UNKNOWN, "rejected": False}
     if run and connection.run == run:
-        fields["state"], fields["since_ms"] = (
-            CONNECTED if connection.connected else DISCONNECTED,
-            connection.since_ms,
-        )
+        fields["state"] = CONNECTED if connection.connected else DISCONNECTED
+        fields["since_ms"] = connection.since_ms
     if connection.rejection:
         # A bridge that has restarted does not know which devices it has rejected before.
         was_heard = (
             record.HasField("heard_ms") and record.created_ms + record.heard_ms > connection.rejection_ms
         )
         fields["rejected"] = not (connection.accepted_since or was_heard)
-        fields["rejection"], fields["rejection_ms"] = connection.rejection, connection.rejection_ms
+        fields["rejection"] = connection.rejection
+        fields["rejection_ms"] = connection.rejection_ms
     return fields
 
 
@@ -52,16 +54,17 @@ def apply(record: DeviceRecord, note: pb.DeviceConnectionNote, now_ms: int, home
 
     A report that is no newer than the stored connection state changes nothing.
     """
-    connection, run = record.connection, note.run ^ home
+    connection = record.connection
+    run = note.run ^ home
     if connection.run == run and note.number <= connection.number:
         return False
     if note.HasField("connected"):
-        connection.run, connection.number, connection.connected = run, note.number, note.connected
+        connection.run = run
+        connection.number = note.number
+        connection.connected = note.connected
         connection.since_ms = max(1, now_ms - note.since_ago_ms)
     if note.rejection:
-        connection.rejection, connection.accepted_since = (
-            note.rejection[:REJECTION_CHARS_MAX],
-            note.accepted_since,
-        )
+        connection.rejection = note.rejection[:REJECTION_CHARS_MAX]
+        connection.accepted_since = note.accepted_since
         connection.rejection_ms = max(1, now_ms - note.rejection_ago_ms)
     return note.HasField("connected") or bool(note.rejection)

@@ -32,7 +32,9 @@ def unwatched_until(mark: Mark, run: int) -> int:
     """Returns until when a restart loop is suspected because the bridge that saw it is gone, or 0."""
     trial = mark.trial
     is_suspected = len(trial.signs_ms) >= CRASH_LOOP_SIGNALS and trial.run != run
-    return trial.calm_ms + trial.soak_ms + UNWATCHED_MS if is_suspected else 0
+    if not is_suspected:
+        return 0
+    return trial.calm_ms + trial.soak_ms + UNWATCHED_MS
 
 
 def unrecovered(record: DeviceRecord, now_ms: int) -> list[Path]:

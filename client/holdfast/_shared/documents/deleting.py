@@ -28,7 +28,8 @@ class Delete(Write):
         if attempt.recorded is not None:
             self._response = attempt.answer or self._response
             return Effect.NONE
-        if (table := attempt.inputs.rules.table) is not None:
+        table = attempt.inputs.rules.table
+        if table is not None:
             ownership.check_deletion(attempt.inputs.store.namespace, table, document.device, document.record)
             if request.uncached or not document.key_revision:  # its row may be on the way
                 return Effect.NONE
@@ -40,14 +41,17 @@ class Delete(Write):
             return Effect.NONE
         check_revision(document, ["desired"], expected_revision(request))
         check_version(document, request)
-        self._response.deleted, self._response.version = True, document.version
+        self._response.deleted = True
+        self._response.version = document.version
         return self._remove(document, attempt.inputs)
 
     def _delete_missing(self, attempt: Attempt) -> Effect:
         if self.request.created_ms:
             return Effect.NONE
         if self._is_conditional:  # another attempt may arrive when a new document meets the condition
-            return Effect.RECORD if attempt.in_session else Effect.NONE
+            if attempt.in_session:
+                return Effect.RECORD
+            return Effect.NONE
         return Effect.REMOVE
 
     def _remove(self, document: Document, inputs: Inputs) -> Effect:

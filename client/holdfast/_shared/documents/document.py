@@ -36,7 +36,8 @@ from holdfast.v1.device_record_pb2 import DeviceRecord
 SECTIONS: Final = ("desired", "reported", "labels")
 HEARD_EVERY_MS: Final = 30_000
 """How much later than the stored one a contact must be, if it is to be stored for its own sake."""
-RECEIPTS_MAX, RECEIPT_MS = 64, 60_000
+RECEIPTS_MAX = 64
+RECEIPT_MS = 60_000
 DEFLATE_RECEIPTS_MAX: Final = 8
 """The most receipts that a compressed document may have.
 
@@ -104,7 +105,8 @@ class Document(StoredDocument):
         self, device: str, value: bytes, key_revision: int, now_ms: int, home: Home | None = None
     ) -> None:
         super().__init__(device, value, key_revision, home)
-        self.now_ms, record = now_ms, self.record
+        self.now_ms = now_ms
+        record = self.record
         if not key_revision:
             self._created_ms = record.created_ms = now_ms
         if home is not None and not self.is_sealed:
@@ -113,7 +115,9 @@ class Document(StoredDocument):
                 self._adopt_partial(home, sealing_home(device, value))
             self._unsealed_until = record.unsealed_until
         self.age_ms = now_ms - self._created_ms
-        desired, reported, labels = record.desired, record.reported, record.labels
+        desired = record.desired
+        reported = record.reported
+        labels = record.labels
         self._stored = {"desired": desired, "reported": reported, "labels": labels}
         if record.HasField("row_revision"):
             self._complete_row_revision()
@@ -124,7 +128,8 @@ class Document(StoredDocument):
             "reported": self._completed(reported),
             "labels": self._completed(labels),
         }
-        if (receipts := record.receipts) and not receipts[-1].answer:
+        receipts = record.receipts
+        if receipts and not receipts[-1].answer:
             receipts[-1].answer = key_revision + 1
 
     def _adopt(self, home: Home) -> None:
@@ -149,7 +154,10 @@ class Document(StoredDocument):
             # The device may have seen any version of another copy, so only the time can be trusted. That
             # also holds for bytes without a seal, which may have been put back.
             unused = _version_at(self.now_ms - record.created_ms, record.first_version)
-            self.version = min(unused if unused > self.version else self.version + LEAP, VERSION_MAX)
+            if unused > self.version:
+                self.version = min(unused, VERSION_MAX)
+            else:
+                self.version = min(self.version + LEAP, VERSION_MAX)
             self.has_leapt = True
         if self._is_copy and not home.is_mirror:
             try:
@@ -172,7 +180,8 @@ class Document(StoredDocument):
         """Advances the version to `version`, for a device that previously had another document."""
         if self.version < version <= VERSION_MAX:
             self.version = self.record.first_version = version
-            self.record.hidden_versions, self._is_hidden = 0, False
+            self.record.hidden_versions = 0
+            self._is_hidden = False
 
     def _count_change(self, *, is_hidden: bool = False) -> None:
         """Increments the version, at most once per write.
@@ -188,18 +197,23 @@ class Document(StoredDocument):
                 raise error(Reason.INVALID, message, field="device")
             self.version += 1
             if is_hidden:
-                self.record.hidden_versions, self._is_hidden = self.record.hidden_versions + 1, True
+                self.record.hidden_versions = self.record.hidden_versions + 1
+                self._is_hidden = True
         elif self._is_hidden and not is_hidden:
-            self.record.hidden_versions, self._is_hidden = self.record.hidden_versions - 1, False
+            self.record.hidden_versions = self.record.hidden_versions - 1
+            self._is_hidden = False
         self._has_changed = True
 
     def _completed(self, stored: DeviceRecord.Section) -> int:
         """Assigns the key's revision to changes that have none yet, and returns the section's revision."""
-        if not (revisions := stored.revisions):
+        revisions = stored.revisions
+        if not revisions:
             return 0
-        if 0 < (last := revisions[-1]) < self.key_revision and not self._is_copy:
+        last = revisions[-1]
+        if 0 < last < self.key_revision and not self._is_copy:
             return last
-        known, key_revision = revisions[:], self.key_revision
+        known = revisions[:]
+        key_revision = self.key_revision
         if self._is_copy or last or max(stored.trail[:1] or known) >= key_revision:
             revisions[:] = [key_revision] * len(known)  # they were counted by another shard
             stored.ClearField("trail")
@@ -227,18 +241,18 @@ class Document(StoredDocument):
     def encoded(self) -> bytes:
         """Serializes the document. If it has a home, write the result with `ends_with_revision`."""
         record = self.record
-        record.version, record.seal, receipts = self.version, 0, record.receipts
+        record.version = self.version
+        record.seal = 0
+        receipts = record.receipts
         while receipts and (len(receipts) > RECEIPTS_MAX or receipts[0].time_ms < self.age_ms - RECEIPT_MS):
             del receipts[0]
         data = record.SerializeToString()
         seal = self._home.seal(self.device, 0) if self._home else b""
-        if (
-            record.stays_plain
-            and seal
-            and not record.unsealed_until
-            and (revisions := record.desired.revisions)
-        ):
-            data = preface_of(record, self._tag_of("desired", is_at_home=True), revisions[-1]) + data
+        if record.stays_plain and seal and not record.unsealed_until:
+            revisions = record.desired.revisions
+            if revisions:
+                tag = self._tag_of("desired", is_at_home=True)
+                data = preface_of(record, tag, revisions[-1]) + data
         if record.stays_plain or len(data) not in DEFLATE_BYTES or len(receipts) > DEFLATE_RECEIPTS_MAX:
             return PLAIN + data + seal
         packer = zlib.compressobj(1, wbits=-12, memLevel=4)  # the default tables take longer than the work
@@ -284,9 +298,8 @@ class Document(StoredDocument):
 
     def _record_removals(self, removals: Sequence[Removal], of_device: Collection[patches.Path]) -> None:
         record = self.record
-        self._earlier_leftovers = DeviceRecord(
-            leftovers=record.leftovers if record.HasField("leftovers") else None
-        )
+        earlier = record.leftovers if record.HasField("leftovers") else None
+        self._earlier_leftovers = DeviceRecord(leftovers=earlier)
         try:
             leftovers.record_removals(record, removals, of_device)
         except ValueError, TypeError, LookupError, AttributeError, StopIteration, RecursionError:
@@ -301,7 +314,9 @@ class Document(StoredDocument):
 
     def revision(self, *names: str) -> int:
         """Returns the highest revision of these sections at the time they were read."""
-        return self._revisions[names[0]] if len(names) == 1 else max(map(self._revisions.__getitem__, names))
+        if len(names) == 1:
+            return self._revisions[names[0]]
+        return max(map(self._revisions.__getitem__, names))
 
     @property
     def is_in_mirror(self) -> bool:
@@ -361,7 +376,8 @@ class Document(StoredDocument):
     def make_known(self) -> None:
         """Marks `desired` as the device's complete settings, even if it is empty."""
         if not self._stored["desired"].json:
-            self._stored["desired"].json, self.must_be_stored = "{}", True
+            self._stored["desired"].json = "{}"
+            self.must_be_stored = True
         if self.record.is_partial:
             self.record.is_partial = False
             self.record.ClearField("unsent_revisions")
@@ -406,9 +422,11 @@ class Document(StoredDocument):
         """
         record = self.record
         if self._has_changed or version != record.row_version or not record.HasField("row_version"):
-            record.row_version, self.must_be_stored = version, True
+            record.row_version = version
+            self.must_be_stored = True
             if is_in_table:
-                record.row_revision, record.row_has_labels = 0, has_labels
+                record.row_revision = 0
+                record.row_has_labels = has_labels
 
     def end_refusal(self, version: int, *, is_latest: bool = False) -> None:
         """Records that a row of this version can be stored, unless a newer one has been refused.
@@ -422,7 +440,9 @@ class Document(StoredDocument):
     def set_row_deleted(self, is_deleted: bool | None) -> None:
         """Records what a row without settings stands for. None is for a row that has some."""
         record = self.record
-        self.must_be_stored |= is_deleted != (record.row_deleted if record.HasField("row_deleted") else None)
+        was_deleted = record.row_deleted if record.HasField("row_deleted") else None
+        if is_deleted != was_deleted:
+            self.must_be_stored = True
         if is_deleted is None:
             record.ClearField("row_deleted")
         else:
@@ -431,7 +451,8 @@ class Document(StoredDocument):
     # ---- messages ----
 
     def message(self, *, with_fields: bool) -> pb.DeviceDocument:
-        self.copy_all(document := pb.DeviceDocument(), with_fields=with_fields)
+        document = pb.DeviceDocument()
+        self.copy_all(document, with_fields=with_fields)
         return document
 
     def revision_of(self, name: str, _stored: DeviceRecord.Section, /) -> int:
@@ -441,8 +462,9 @@ class Document(StoredDocument):
         """Copies the document into the response message `to`, except for the device's connection state."""
         record = self.record
         self.copy_values(to)
-        for name in SECTIONS if with_fields else ():
-            getattr(to, name).MergeFromString(self.section(name).encoded_fields())
+        if with_fields:
+            for name in SECTIONS:
+                getattr(to, name).MergeFromString(self.section(name).encoded_fields())
         if not differences.is_plain(record):
             to.unfetched = self.is_unfetched()
             self._describe_differences(to)
@@ -459,34 +481,44 @@ class Document(StoredDocument):
 
         `point` is the section's current point.
         """
-        if self._is_withheld or not (match := _POINT.fullmatch(since)):
+        if self._is_withheld:
+            return -1
+        match = _POINT.fullmatch(since)
+        if not match:
             return -1
         revision = int(match[1], 16)
         expected = self._point_at(name, revision) if self._unsealed_until else point
-        return revision if match[2] == expected.partition(".")[2] else -1
+        if match[2] == expected.partition(".")[2]:
+            return revision
+        return -1
 
     def changes(self, name: str, since: str) -> dict[str, Any]:
         """Returns the changes since a resume point, as a response's patch, point, full and version."""
-        if since == (point := self.point(name)):
+        point = self.point(name)
+        if since == point:
             return {"point": point}
         fields: dict[str, Any] = {"point": point, "version": self.key_revision and self.version}
         revision = self._revision_at(name, since, point)
         if revision < 0 and name == "desired" and self.record.is_partial and self._is_mixed(since):
             return self._overlay(since.removesuffix(MIXED), point)
-        if (patch := self.section(name).changes_since(revision)) is not None:
+        patch = self.section(name).changes_since(revision)
+        if patch is not None:
             fields["patch"] = patches.encoded(patch)
         else:
-            fields["patch"], fields["full"] = self._stored[name].json or "{}", True
+            fields["patch"] = self._stored[name].json or "{}"
+            fields["full"] = True
         return fields
 
     def _is_mixed(self, since: str) -> bool:
         """Returns whether a device's resume point shows that it has settings from another document."""
         if not _ISSUED_POINT.fullmatch(since):
             return False
-        twin, tag = copy.copy(self), since.partition(".")[2]
+        twin = copy.copy(self)
+        tag = since.partition(".")[2]
         for home in (self._home, *map(Home, self.record.former_homes)):
             for is_withheld in (False, True):
-                twin._home, twin._is_withheld = home, is_withheld
+                twin._home = home
+                twin._is_withheld = is_withheld
                 if twin.point("desired").partition(".")[2] == tag:
                     return False
         return True
@@ -538,7 +570,9 @@ class Document(StoredDocument):
         Raises CONDITION_FAILED if the report is late.
         """
         record = self.record
-        latest = record.sequence if abs(self.age_ms - record.sequence_ms) < SEQUENCE_MS else 0
+        latest = 0
+        if abs(self.age_ms - record.sequence_ms) < SEQUENCE_MS:
+            latest = record.sequence
         if sequence < latest:
             message = (
                 f"the report is late: it has sequence {sequence}, and {latest} is stored. If the device's"
@@ -546,7 +580,8 @@ class Document(StoredDocument):
                 f" {SEQUENCE_MS // 60000} minutes"
             )
             raise error(Reason.CONDITION_FAILED, message, field="sequence", revision=latest)
-        record.sequence, record.sequence_ms = sequence, self.age_ms
+        record.sequence = sequence
+        record.sequence_ms = self.age_ms
         return sequence > latest
 
     def receipt(self, request_id: str, content: str) -> DeviceRecord.Receipt:
@@ -569,7 +604,9 @@ class Document(StoredDocument):
         latest = next((each for each in reversed(kept) if each.id == receipt.id), None)
         if latest is not None and latest.content == receipt.content:
             return latest
-        reach_ms = self.age_ms - kept[0].time_ms if len(kept) >= RECEIPTS_MAX else RECEIPT_MS
+        reach_ms = RECEIPT_MS
+        if len(kept) >= RECEIPTS_MAX:
+            reach_ms = self.age_ms - kept[0].time_ms
         if waited_ms and waited_ms + TRANSIT_MS >= reach_ms:
             message = "the document no longer knows whether the first attempt took effect: read it"
             raise error(Reason.TOO_LATE, message, outcome=Outcome.UNKNOWN)

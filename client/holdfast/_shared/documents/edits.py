@@ -32,16 +32,20 @@ class Edit:
     def __init__(self, given: dict[str, Json], request: pb.DevicesUpdateRequest) -> None:
         self._given = given
         self._is_row = request.HasField("row") and bool(request.row.desired)
-        self._replace, self._row = request.replace or self._is_row, request.row
-        self._resend, self._from_device = request.resend, request.from_device
-        self._replaced = _paths_of(texts, "replace_paths") if (texts := request.replace_paths) else []
+        self._replace = request.replace or self._is_row
+        self._row = request.row
+        self._resend = request.resend
+        self._from_device = request.from_device
+        texts = request.replace_paths
+        self._replaced = _paths_of(texts, "replace_paths") if texts else []
         for path in self._replaced:
             if patches.at(given, path) is None:
                 message = (
                     f"{patches.where(path)} is not set by this update: name an object such as desired/wifi"
                 )
                 raise invalid("replace_paths", message)
-        self._reset = _reset_paths(texts) if (texts := request.reset_paths) else []
+        texts = request.reset_paths
+        self._reset = _reset_paths(texts) if texts else []
         if self._resend and not given.get("desired"):
             raise invalid("resend", "needs the desired fields that are to be sent again")
 
@@ -81,13 +85,17 @@ class Edit:
                 section = document.section(name)
                 before = section.values
                 document.patch(name, self._patch(name, before), replace=self._replace, section=section)
-                if changed := patches.difference(before, section.values):
+                changed = patches.difference(before, section.values)
+                if changed:
                     setattr(changes, name, patches.encoded(changed))
         if "desired" in self._given:
             self._change_settings(document, settings, changes, untried)
-        elif (changes.labels or settings.has_room) and (changed := settings.refresh()):
-            changes.desired = patches.encoded(changed)
-        if report := self._given.get("reported"):
+        elif changes.labels or settings.has_room:
+            changed = settings.refresh()
+            if changed:
+                changes.desired = patches.encoded(changed)
+        report = self._given.get("reported")
+        if report:
             former_defaults.hear(document.record, report)
         has_new_settings = "desired" in self._given and (changes.desired or changes.resent)
         return bool(changes.labels or changes.reported or has_new_settings)
@@ -105,13 +113,16 @@ class Edit:
     ) -> None:
         section = document.section("desired")
         before = settings.before = section.values
-        if again := self._sent_again(before, document):
+        again = self._sent_again(before, document)
+        if again:
             resent: Json = {}
             for path, value in again.items():
                 patches.put(resent, path, value)
             changes.resent = patches.encoded(resent)
-        patch, echoes = self._patch("desired", before), self._echoes(settings)
-        patch = _without(patch, echoes) if echoes else patch
+        patch = self._patch("desired", before)
+        echoes = self._echoes(settings)
+        if echoes:
+            patch = _without(patch, echoes)
         # A device that clears a value only acknowledges it, or has chosen to do without it.
         of_device = patches.fields(before) if self._from_device else ()
         options: dict[str, Any] = {"again": again, "section": section, "of_device": of_device}
@@ -122,14 +133,16 @@ class Edit:
             settings.store(settings.compose(own), **options)
         if not self._from_device and (self._replace or ("desired",) in self._replaced):
             document.make_known()
-        if changed := patches.difference(before, section.values):
+        changed = patches.difference(before, section.values)
+        if changed:
             changes.desired = patches.encoded(changed)
 
     def _echoes(self, settings: Settings) -> set[Path]:
         """Returns the fields that only acknowledge a default late or early, and so are left out."""
         if not (self._from_device or ("reported" in self._given and not self._replace)):
             return set()
-        given, report = patches.fields(self._given["desired"]), self._given.get("reported")
+        given = patches.fields(self._given["desired"])
+        report = self._given.get("reported")
         if not self._from_device:
             given = {path: value for path, value in given.items() if patches.at(report, path) == value}
         return settings.echoes_among(given)
@@ -165,8 +178,11 @@ class Edit:
     def _own_after_patch(
         self, document: Document, settings: Settings, patch: Json, untried: list[Path], echoes: set[Path]
     ) -> Json:
-        own, written = settings.own, self._set_by_hand(settings.before)
-        decided = self._changed_by_device(settings.before) if self._from_device else written
+        own = settings.own
+        written = self._set_by_hand(settings.before)
+        decided = written
+        if self._from_device:
+            decided = self._changed_by_device(settings.before)
         written, decided = ([at for at in paths if at not in echoes] for paths in (written, decided))
         awaited = [path for mark in document.record.marks[:] for path in marks.awaited_paths(mark)]
         if document.record.marks:
@@ -181,8 +197,12 @@ class Edit:
         if self._replace or ("desired",) in self._replaced:
             settings.unset_all(but=acknowledged)
         settings.decide([*decided, *deleted], but=acknowledged)
-        own = patches.merged({} if self._replace else own, patch)
-        return composing.without(own, acknowledged & patches.fields(patch).keys()) if acknowledged else own
+        if self._replace:
+            own = {}
+        own = patches.merged(own, patch)
+        if not acknowledged:
+            return own
+        return composing.without(own, acknowledged & patches.fields(patch).keys())
 
     def _acknowledged(self, settings: Settings, decided: list[Path]) -> set[Path]:
         """Returns the defaults that stay inherited even if the patch names them.
@@ -195,7 +215,8 @@ class Edit:
         return {path for path in settings.left_to_groups() if not is_decided(path)}
 
     def _own_after_reset(self, document: Document, settings: Settings) -> Json:
-        before, own = settings.before, settings.own
+        before = settings.before
+        own = settings.own
         for path in self._reset:
             if path[0] == "desired" and "desired" not in before:
                 advice = "a path names a field within desired, such as net/mtu"
@@ -271,7 +292,8 @@ def _paths_of(texts: Sequence[str], field: str) -> list[Path]:
 
 
 def _reset_paths(texts: Sequence[str]) -> list[Path]:
-    if ("",) in (paths := _paths_of([text.removeprefix("/") for text in texts], "reset_paths")):
+    paths = _paths_of([text.removeprefix("/") for text in texts], "reset_paths")
+    if ("",) in paths:
         raise invalid("reset_paths", "has an empty path: name a field, such as net/mtu")
     return paths
 
@@ -292,7 +314,10 @@ def _saved(stack: layers.Stack, own: Json) -> Json:
 
 def own_with_row(document: Document, settings: Settings, row: Json, *, is_live: bool) -> Json:
     """Makes a row without nulls the device's own values, and returns those."""
-    document.set_row_deleted(None if row else not is_live)
+    if row:
+        document.set_row_deleted(None)
+    else:
+        document.set_row_deleted(not is_live)
     settings.take_row(row)
     if not document.record.marks:
         return row
@@ -316,6 +341,7 @@ def _has_drifted(reported: Any, path: Path, wanted: object) -> bool:
     for name in path:
         if type(reported) is not dict:
             return True
-        if (reported := reported.get(name)) is None:
+        reported = reported.get(name)
+        if reported is None:
             return False
     return not patches.agrees(wanted, reported)

@@ -103,7 +103,8 @@ def begin_unchanged(record: DeviceRecord, mark: Mark) -> None:
     A contact that has changed the report does not count, because it may have been a last will.
     """
     may_be_will = record.heard_ms <= Confirmations(record).reported_ms([marks.EVERYTHING])
-    _take_from_report(record, mark, 0 if may_be_will else record.heard_ms)
+    alive_ms = 0 if may_be_will else record.heard_ms
+    _take_from_report(record, mark, alive_ms)
 
 
 def _take_from_report(record: DeviceRecord, mark: Mark, alive_ms: int) -> None:

@@ -36,8 +36,10 @@ def _pointers_of(above: str, names: tuple[str, ...]) -> list[str]:
 
 def _pointers(values: Json, above: str = "") -> list[str]:
     """Returns the JSON Pointer of each field, in order."""
-    is_small = len(values) <= _CACHED_NAMES_MAX
-    pointers = (_pointers_of if is_small else _pointers_of.__wrapped__)(above, tuple(values))
+    if len(values) <= _CACHED_NAMES_MAX:
+        pointers = _pointers_of(above, tuple(values))
+    else:
+        pointers = _pointers_of.__wrapped__(above, tuple(values))  # without the cache
     if dict not in map(type, values.values()):
         return pointers
     leaves = []
@@ -52,7 +54,8 @@ def _pointers(values: Json, above: str = "") -> list[str]:
 def _inheritance_of(record: DeviceRecord) -> Json:
     if not (record.HasField("inheritance") or record.marks):
         return {}
-    desired, notes = patches.loads(record.desired.json or "{}"), Inheritance.of(record)
+    desired = patches.loads(record.desired.json or "{}")
+    notes = Inheritance.of(record)
     groups: dict[str, Json] = {}
     for path, group in notes.inherited.items():
         groups.setdefault(group, {})[patches.pointer(path)] = patches.at(desired, path)
@@ -124,11 +127,13 @@ def line_of_stored(device: str, value: bytes, revision: int, now_ms: int, home: 
             document = Document(device, value, revision, now_ms, home)
             document.groups = groups
             noted = old_marks.readable(document).record
-        record, times = document.record, {}
+        record = document.record
+        times = {}
         for name in SECTIONS:
             section = getattr(record, name)
             stamped = [record.created_ms + each for each in section.times_ms[:]]
-            pointers, stamps = _pointers(patches.loads(section.json or "{}")), section.stamps[:]
+            pointers = _pointers(patches.loads(section.json or "{}"))
+            stamps = section.stamps[:]
             times[name] = dict(zip(pointers, map(stamped.__getitem__, stamps[: len(pointers)]), strict=True))
         inheritance = _inheritance_of(noted)
     except ValueError, TypeError, LookupError, AttributeError, RecursionError:

@@ -43,7 +43,8 @@ def add_reported(
     """
     if not document.record.reported.json:
         return
-    reported, found = document.values("reported"), {}
+    reported = document.values("reported")
+    found = {}
     for path, (_, default) in composed.sources.items():
         is_first = path not in fallbacks and patches.at(before, path) is None
         value = patches.at(reported, path) if is_first else None

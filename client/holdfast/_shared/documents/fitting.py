@@ -53,7 +53,8 @@ class Fitting:
             composed, withheld = fitting._fitted_once(own, offers, unset)
             if not withheld or not patches.difference(fitting.before, composed.desired):
                 return composed, withheld
-            fitting, offers = replace(self, before=composed.desired), _still_offered(offers, composed.desired)
+            fitting = replace(self, before=composed.desired)
+            offers = _still_offered(offers, composed.desired)
 
     def making_way(self, composed: Composed) -> Fitting:
         """Returns a fitting that also withholds defaults which the device has, if the settings then fit.
@@ -70,7 +71,10 @@ class Fitting:
 
     def _fitted_once(self, own: Json, offers: list[Offer], unset: PathSet) -> tuple[Composed, dict[str, str]]:
         wanted = composing.compose(own, offers, unset)
-        if not self._has_new(wanted) or not (objection := self._objection(wanted)):
+        if not self._has_new(wanted):
+            return wanted, {}
+        objection = self._objection(wanted)
+        if not objection:
             return wanted, {}
         composed = self._without_misfits(own, offers, unset, _groups_beyond(wanted, self.before))
         return composed, dict.fromkeys(_groups_beyond(wanted, composed.desired), objection)
@@ -85,14 +89,21 @@ class Fitting:
             fewer = [(group, rest(defaults) if group in groups else defaults) for group, defaults in offers]
             return composing.compose(own, fewer, unset)
 
-        single, every = [[group] for group in reversed(adding)], dict(offers)
-        for groups in (*single, adding) if len(adding) > 1 else single:
+        choices = [[group] for group in reversed(adding)]
+        if len(adding) > 1:
+            choices.append(adding)
+        every = dict(offers)
+        for groups in choices:
             for is_withheld in (self._is_added, self._is_new):
-                if not self._objection(composed := without(groups, is_withheld)):
+                composed = without(groups, is_withheld)
+                if not self._objection(composed):
                     return composed
         # Lower groups have taken their place, or the settings do not fit in any case.
-        replaced, least = without(every, self._is_added), without(every, self._is_new)
-        return replaced if self._objection(replaced) in ("", self._objection(least)) else least
+        replaced = without(every, self._is_added)
+        least = without(every, self._is_new)
+        if self._objection(replaced) in ("", self._objection(least)):
+            return replaced
+        return least
 
     def _is_added(self, path: Path, _: Any) -> bool:
         return patches.at(self.before, path) is None
@@ -109,7 +120,8 @@ class Fitting:
             return _FULL
         try:
             check_limits(composed.desired)
-            if text := self.read_schema():
+            text = self.read_schema()
+            if text:
                 schema.check(text, composed.desired)
         except InvalidError as refusal:
             return f"{WITHHELD}: {refusal.message}"[:PROBLEM_CHARS_MAX]
@@ -118,7 +130,8 @@ class Fitting:
 
 def check_limits(desired: Json) -> None:
     """Raises INVALID if a document cannot have these settings."""
-    if len(text := patches.encoded(desired)) > SMALL_CHARS:
+    text = patches.encoded(desired)
+    if len(text) > SMALL_CHARS:
         patches.within_size(text, "desired", "would have")
         patches.check_count(len(patches.fields(desired)), "desired", "would have")
 

@@ -15,7 +15,9 @@ from holdfast.v1 import devices_pb2 as pb
 
 def _document(device: str, value: bytes | None, revision: int) -> Document | None:
     try:
-        return Document(device, value, revision, 0) if value else None
+        if not value:
+            return None
+        return Document(device, value, revision, 0)
     except HoldfastError:  # another kind of value
         return None
 
@@ -27,15 +29,20 @@ def change_of(key: bytes, before: bytes | None, after: bytes | None, revision: i
     """
     try:
         device = key.decode()
-        old, new = _document(device, before, revision), _document(device, after, revision)
+        old = _document(device, before, revision)
+        new = _document(device, after, revision)
         if new is None:
             is_gone = old is not None or (before is None and after is None)
-            return pb.FleetChange(device=device, revision=revision, deleted=True) if is_gone else None
+            if not is_gone:
+                return None
+            return pb.FleetChange(device=device, revision=revision, deleted=True)
         changed: dict[str, str] = {}
         for name in SECTIONS:
             if old is None or getattr(old.record, name).json != getattr(new.record, name).json:
-                patch = patches.difference(old.values(name) if old else {}, new.values(name))
-                changed |= {name: patches.dumps(patch)} if patch else {}
+                old_values = old.values(name) if old else {}
+                patch = patches.difference(old_values, new.values(name))
+                if patch:
+                    changed[name] = patches.dumps(patch)
     except (HoldfastError, *DAMAGE):
         return None
     if old is not None and not changed:

@@ -37,9 +37,11 @@ def has(record: DeviceRecord, path: Path, value: Any) -> bool:
 
 def hear(record: DeviceRecord, report: Json) -> None:
     """Forgets the fields whose present values a device has just reported."""
-    if not (former := record.inheritance.former[:]):
+    former = record.inheritance.former[:]
+    if not former:
         return
-    noted, desired = {checksums.path_in(each) for each in former}, marks.values_of(record.desired)
+    noted = {checksums.path_in(each) for each in former}
+    desired = marks.values_of(record.desired)
     caught_up = {
         checksums.of_path(path)
         for path, value in patches.fields(report).items()

@@ -36,7 +36,8 @@ def guarded[T](document: Document, inputs: Inputs, apply: Callable[[], T], *, is
 
     An undo may uncover a default, so `is_step` lets a device gain one.
     """
-    namespace, before = inputs.store.namespace, _membership(document)
+    namespace = inputs.store.namespace
+    before = _membership(document)
     loan = _loan_of(document, inputs)
     result = apply()
     if loan is not None:
@@ -44,7 +45,8 @@ def guarded[T](document: Document, inputs: Inputs, apply: Callable[[], T], *, is
         is_same = loan.lent.items() <= defaults.items() if is_step else loan.lent == defaults
         if not (is_same and loan.give_back()):
             raise not_finalized(namespace, "the write would replace or uncover a default")
-    if (after := _membership(document)) != before:
+    after = _membership(document)
+    if after != before:
         groups = inputs.store.old_groups()
         if _groups_of(document, groups, before) != _groups_of(document, groups, after):
             raise not_finalized(namespace, "the device would join or leave a group")
@@ -64,8 +66,12 @@ def _membership(document: Document) -> str | None:
     """Returns the labels by which groups select a device, or None if it is in no group whatever they are."""
     record = document.record
     is_member = (record.desired.json or record.labels.json) and not rows.is_deleted(record)
-    return (record.labels.json or "{}") if is_member else None
+    if not is_member:
+        return None
+    return record.labels.json or "{}"
 
 
 def _groups_of(document: Document, groups: Groups, labels: str | None) -> list[GroupRule]:
-    return groups.of_device(document.device, patches.loads(labels)) if labels and groups.rules else []
+    if labels and groups.rules:
+        return groups.of_device(document.device, patches.loads(labels))
+    return []

@@ -172,7 +172,10 @@ class GroupRule:
 
     def with_change(self, change: GroupChange) -> GroupRule:
         rule = replace(self, changes=(*self.changes, change))
-        while len(rule.changes) > CHANGES_MAX and (shorter := rule.without_oldest()) is not None:
+        while len(rule.changes) > CHANGES_MAX:
+            shorter = rule.without_oldest()
+            if shorter is None:
+                break
             rule = shorter
         return rule
 
@@ -181,7 +184,9 @@ class GroupRule:
         change = self.find(change_id)
         if change is None or state not in _NEXT[change.state]:
             return self
-        moved = change._replace(state=state, patch="{}" if state is State.UNDONE else change.patch)
+        moved = change._replace(state=state)
+        if state is State.UNDONE:
+            moved = moved._replace(patch="{}")
         return replace(self, changes=tuple(moved if each is change else each for each in self.changes))
 
     def without_oldest(self) -> GroupRule | None:
@@ -299,7 +304,8 @@ class Groups:
         A rule with the number 0 becomes the youngest. Raises INVALID if a limit is exceeded, or if a new
         group has the selection of another.
         """
-        revision, rules = self.revision + 1, dict(self.by_name)
+        revision = self.revision + 1
+        rules = dict(self.by_name)
         number = max((rule.number for rule in self.rules), default=0)
         added = []
         for rule in edited:
@@ -346,7 +352,10 @@ def _make_room(rules: dict[str, GroupRule], revision: int) -> None:
     """Forgets ended changes until the rules fit, beginning with the groups that have rested longest."""
     size = sum(rule.size for rule in rules.values())
     for rule in sorted(rules.values(), key=lambda rule: rule.revision):
-        while size > BYTES_MAX and (shorter := rules[rule.name].without_oldest()) is not None:
+        while size > BYTES_MAX:
+            shorter = rules[rule.name].without_oldest()
+            if shorter is None:
+                break
             size += shorter.size - rules[rule.name].size
             rules[rule.name] = replace(shorter, revision=revision)
     if size > BYTES_MAX:

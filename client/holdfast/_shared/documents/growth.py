@@ -57,7 +57,8 @@ def _growth(before: str, after: str) -> dict[Path, int]:
     """Returns by how many bytes each field of a section's JSON has grown."""
     if before == after:
         return {}
-    old, new = _sizes(before), _sizes(after)
+    old = _sizes(before)
+    new = _sizes(after)
     return {path: new.get(path, 0) - old.get(path, 0) for path in old | new}
 
 

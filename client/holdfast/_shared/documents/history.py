@@ -47,7 +47,8 @@ class SectionChanges:
     """
 
     def __init__(self, section: str) -> None:
-        self._section, self._is_over = section, False
+        self._section = section
+        self._is_over = False
 
     def __call__(self, previous: bytes, value: bytes) -> bool:
         if self._is_over:
@@ -76,15 +77,20 @@ def _of_section(
 ) -> Iterator[tuple[int, list[Row]]]:
     yield from ((it.revision, [*_of_write(device, name, it)]) for it in writes if not it.is_touch)
     oldest = min((write.revision for write in writes), default=_UNKNOWN_REVISION)
-    yield from ((row["revision"], [row]) for row in (_of_stamps(name, current, oldest) if current else ()))
+    if current:
+        yield from ((row["revision"], [row]) for row in _of_stamps(name, current, oldest))
 
 
 def _of_write(device: str, name: str, write: Write) -> Iterator[Row]:
-    before, after = _document(device, write.previous), _document(device, write.value)
-    old, new = patches.fields(before.values(name)), patches.fields(after.values(name))
+    before = _document(device, write.previous)
+    after = _document(device, write.value)
+    old = patches.fields(before.values(name))
+    new = patches.fields(after.values(name))
     causes = _causes(before, after, new) if name == "desired" else {}
     times = getattr(after.record, name).times_ms
-    time_ms = after.record.created_ms + times[-1] if times else write.stamp_ms or None
+    time_ms = write.stamp_ms or None
+    if times:
+        time_ms = after.record.created_ms + times[-1]
     for path in old | new:
         if not patches.is_identical(old.get(path), new.get(path)):
             row = _row(write.revision, time_ms, name, patches.pointer(path), new.get(path))
@@ -100,7 +106,8 @@ def _causes(before: Document, after: Document, values: Container[patches.Path]) 
     if before.record.desired.json == after.record.desired.json:
         return {}
     try:
-        had, notes = Inheritance.of(before.record).inherited, Inheritance.of(after.record)
+        had = Inheritance.of(before.record).inherited
+        notes = Inheritance.of(after.record)
     except DAMAGE:
         raise after.foreign() from None
     causes: dict[patches.Path, Row] = {}
@@ -131,9 +138,11 @@ def _moved_marks(before: Document, after: Document) -> Iterator[tuple[patches.Pa
 
 def _of_stamps(name: str, current: Stamped, before: int) -> list[Row]:
     """Returns history rows, without authors or previous values, for the fields last set before a revision."""
-    (values, stamps), fields = current, []
+    values, stamps = current
+    fields = []
     for path, value in patches.fields(values).items():
-        revision, time_ms = stamps[pointer := patches.pointer(path)]
+        pointer = patches.pointer(path)
+        revision, time_ms = stamps[pointer]
         if revision < before:
             fields.append(_row(revision, time_ms, name, pointer, value))
     return sorted(fields, key=lambda row: -row["revision"])

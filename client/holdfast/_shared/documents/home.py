@@ -46,7 +46,10 @@ def sealing_home(device: str, value: bytes) -> int | None:
     if len(value) < SEAL.size:
         return None
     tag, mixed, _ = SEAL.unpack_from(value, len(value) - SEAL.size)
-    return mixed ^ zlib.crc32(device.encode()) if tag == SEAL_TAG else None
+    if tag != SEAL_TAG:
+        return None
+    number: int = mixed ^ zlib.crc32(device.encode())
+    return number
 
 
 @lru_cache(maxsize=4096)

@@ -31,15 +31,18 @@ class Imported:
     def __init__(self, given: pb.DeviceDocument, *, is_partial: bool) -> None:
         if given.version > IMPORTED_VERSION_MAX:
             raise invalid("version", f"may be {IMPORTED_VERSION_MAX}, is {given.version}")
-        self._given, self._is_partial = given, is_partial
+        self._given = given
+        self._is_partial = is_partial
         self.values: dict[str, Json] = {}
         self._times_ms: dict[str, dict[Path, int]] = {}
         for name in SECTIONS:
             section = getattr(given, name)
-            if text := section.json:
+            text = section.json
+            if text:
                 values = patches.patch_of(text, name)
                 self.values[name] = patches.merged({}, values) if "null" in text else values
-            if fields := section.fields:
+            fields = section.fields
+            if fields:
                 self._times_ms[name] = _times_of(name, fields)
         self._is_row = given.HasField("row_version") and "desired" in self.values
         self._notes = _notes_of(given, self.values.get("desired", {}))
@@ -55,7 +58,8 @@ class Imported:
 
     def has_values_of(self, document: Document, settings: Settings) -> bool:
         """Returns whether the document has these sections, and this version of its row or a newer one."""
-        record, version = document.record, self._given.row_version
+        record = document.record
+        version = self._given.row_version
         if self._is_row and not (record.HasField("row_version") and version <= record.row_version):
             return False
         differing = {
@@ -68,8 +72,11 @@ class Imported:
         return not differing
 
     def _own(self) -> Json:
-        desired, inherited = self.values["desired"], self._notes.inherited
-        return composing.without(desired, inherited) if inherited else desired
+        desired = self.values["desired"]
+        inherited = self._notes.inherited
+        if not inherited:
+            return desired
+        return composing.without(desired, inherited)
 
     def completes(self, document: Document) -> bool:
         """Returns whether the import supplies all the settings of a partial document.
@@ -114,7 +121,8 @@ class Imported:
 
     def _take_settings(self, document: Document, settings: Settings) -> Json:
         """Records who holds the fields now, and returns the device's own values."""
-        record, notes = document.record, self._notes
+        record = document.record
+        notes = self._notes
         own = self._own()
         if self._is_row:
             own = own_with_row(document, settings, own, is_live=self._is_live or bool(self.values["desired"]))
@@ -156,7 +164,8 @@ def _notes_of(given: pb.DeviceDocument, desired: Json) -> Inheritance:
             raise invalid(
                 "desired", f"inherits from a group whose name has more than {GROUP_BYTES_MAX} bytes"
             )
-        if (path := _path_in(text)) in fields:
+        path = _path_in(text)
+        if path in fields:
             notes.inherited[path] = group
     notes.unset = [*map(_path_in, given.unset)]
     notes.fallbacks = {path: fields[path] for path, group in notes.inherited.items() if group == FALLBACK}

@@ -18,15 +18,18 @@ class Import(Write):
     sets_values = True
 
     def __init__(self, request: pb.DevicesImportRequest) -> None:
-        self.request, self.counts_once = request, not request.dry_run
+        self.request = request
+        self.counts_once = not request.dry_run
         self._imported = Imported(request.document, is_partial=request.partial)
 
     def apply(self, document: Document, attempt: Attempt) -> Effect:
-        request, receipt = self.request, None
+        request = self.request
+        receipt = None
         if request.request_id:
             content = f"{self._imported.values} {request.document.version} {request.overwrite}"
             receipt = document.receipt(request.request_id, content)
-        if (earlier := earlier_attempt(document, receipt, request.waited_ms, attempt)) is not None:
+        earlier = earlier_attempt(document, receipt, request.waited_ms, attempt)
+        if earlier is not None:
             result = Response.RESULT_CREATED if earlier.created else Response.RESULT_REPLACED
             result = Response.Result.ValueType(earlier.outcome) or result
             self._response = attempt.answer or Response(
@@ -37,26 +40,33 @@ class Import(Write):
         ownership.check_write(inputs.store.namespace, inputs.rules.table, self._imported.values)
         if self._imported.has_notes and not inputs.groups.is_adopted:  # they would become own values
             raise gate.not_finalized(inputs.store.namespace)
-        rules = attempt.inputs.schema() if (desired := self._imported.values.get("desired", {})) else ""
+        desired = self._imported.values.get("desired", {})
+        rules = attempt.inputs.schema() if desired else ""
         settings = Settings(document, attempt.conditions)
         result = self._change(document, settings, attempt)
         if rules and not self._imported.is_superseded(document):
             # A row need not have the fields that its groups give.
-            schema.check(rules, desired if result == Response.RESULT_KEPT else document.values("desired"))
+            if result == Response.RESULT_KEPT:
+                schema.check(rules, desired)
+            else:
+                schema.check(rules, document.values("desired"))
         self._response = Response(result=result, version=document.version)
         # A retry must be recorded even if it changes nothing, because the first attempt may still arrive.
         is_retry = request.waited_ms and (receipt is not None or attempt.in_session)
         is_recorded = is_retry or result in (Response.RESULT_CREATED, Response.RESULT_REPLACED)
         if is_recorded and receipt is not None:
             receipt.created = not document.key_revision
-            receipt.version, receipt.outcome = document.version, result
+            receipt.version = document.version
+            receipt.outcome = result
             document.record.receipts.append(receipt)
-        return (
-            Effect.STORE if (is_recorded or document.must_be_stored) and not request.dry_run else Effect.NONE
-        )
+        if (is_recorded or document.must_be_stored) and not request.dry_run:
+            return Effect.STORE
+        return Effect.NONE
 
     def _change(self, document: Document, settings: Settings, attempt: Attempt) -> Response.Result.ValueType:
-        request, imported, is_new = self.request, self._imported, not document.key_revision
+        request = self.request
+        imported = self._imported
+        is_new = not document.key_revision
         if not is_new:
             is_same = imported.has_values_of(document, settings)
             may_change = request.overwrite and not imported.is_superseded(document)
@@ -64,15 +74,21 @@ class Import(Write):
                 if is_same and imported.completes(document):
                     document.make_known()
                     document.record_intents(["/desired"] if request.overwrite else [])
-                return Response.RESULT_UNCHANGED if is_same else Response.RESULT_KEPT
-        elif (last := self.deleted_version(attempt)) != request.document.version:
-            document.count_from(last + 1)  # with the same version, the deleted document comes back
+                if is_same:
+                    return Response.RESULT_UNCHANGED
+                return Response.RESULT_KEPT
+        else:
+            last = self.deleted_version(attempt)
+            if last != request.document.version:
+                document.count_from(last + 1)  # with the same version, the deleted document comes back
         version = document.version
         has_changed = imported.apply(document, settings)
         if not (has_changed or document.must_be_stored or version != document.version or is_new):
             return Response.RESULT_UNCHANGED  # it differs from the row only by its defaults
         document.record_intents(intents.erased(imported.values, True), is_initial=not request.overwrite)
-        return Response.RESULT_CREATED if is_new else Response.RESULT_REPLACED
+        if is_new:
+            return Response.RESULT_CREATED
+        return Response.RESULT_REPLACED
 
     def response(self, _: Draft) -> Response:
         return self._response

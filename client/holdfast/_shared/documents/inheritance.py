@@ -43,7 +43,8 @@ class Inheritance:
     @classmethod
     def of(cls, record: DeviceRecord) -> Inheritance:
         """Raises one of `selection.DAMAGE` if the record is damaged."""
-        stored, notes = record.inheritance, cls()
+        stored = record.inheritance
+        notes = cls()
         if stored.inherited:
             notes.inherited = _inherited_in(stored.inherited).copy()
         if stored.unset:
@@ -93,7 +94,9 @@ def _inherited_in(text: str) -> dict[Path, str]:
 
 
 def _text(value: Any) -> str:
-    return patches.dumps(value) if value else ""
+    if not value:
+        return ""
+    return patches.dumps(value)
 
 
 def _by_path(text: str) -> dict[Path, Any]:

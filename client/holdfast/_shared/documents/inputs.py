@@ -12,7 +12,13 @@ from functools import partial
 from typing import Any
 
 from holdfast._shared.documents import schema
-from holdfast._shared.documents.store import Store, has_mark, save_version, saved_version, stored_schema
+from holdfast._shared.documents.store import (
+    Store,
+    has_bridge_flag,
+    save_version,
+    saved_version,
+    stored_schema,
+)
 
 
 class Lacking(Exception):
@@ -24,7 +30,8 @@ class Lacking(Exception):
     def __init__(
         self, wait: Callable[[], Coroutine[Any, Any, None]], *, is_turn: bool = False, name: Hashable = None
     ) -> None:
-        self.wait, self.is_turn = wait, is_turn
+        self.wait = wait
+        self.is_turn = is_turn
         self.name = object() if name is None else name
 
 
@@ -39,7 +46,9 @@ class Inputs:
     has_turn = False
 
     def __init__(self, store: Store) -> None:
-        self.store, self.rules, self.groups = store, store.rules, store.groups
+        self.store = store
+        self.rules = store.rules
+        self.groups = store.groups
         self._known: dict[Hashable, Any] = {}
         self._fetching: dict[Hashable, asyncio.Event] = {}
 
@@ -62,7 +71,8 @@ class Inputs:
 
     async def _fetch(self, name: Hashable, fetch: Callable[[], Awaitable[object]]) -> None:
         """All that wait for one input continue in the same pass, so that their writes share a log entry."""
-        if (ended := self._fetching.get(name)) is not None:
+        ended = self._fetching.get(name)
+        if ended is not None:
             await ended.wait()  # if that fetch has failed, the input is lacking again
         elif name not in self._known:
             self._fetching[name] = asyncio.Event()
@@ -102,7 +112,7 @@ class Inputs:
     def _keeps_versions(self) -> bool:
         if self.rules.is_adopted or self.rules.keeps_versions:
             return self.rules.keeps_versions
-        return self.fetched("mark", partial(has_mark, self.store))
+        return self.fetched("mark", partial(has_bridge_flag, self.store))
 
     def bridge_run(self) -> int:
         return self.fetched("bridge run", self.store.bridge_run)

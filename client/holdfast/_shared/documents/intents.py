@@ -34,7 +34,8 @@ def erased(
     given: Mapping[str, patches.Json], replace: bool, replace_paths: Sequence[str] = ()
 ) -> Iterator[str]:
     """Yields the JSON Pointers that the patches of these sections delete or replace."""
-    yield from (f"/{path}" for path in (given if replace else replace_paths))
+    paths = given if replace else replace_paths
+    yield from (f"/{path}" for path in paths)
     if not replace:
         yield from (patches.pointer(at) for at, value in patches.fields(dict(given)).items() if value is None)
 

@@ -52,7 +52,9 @@ class Layer:
     """
 
     def __init__(self, mark: Mark) -> None:
-        self.mark, self.fields, self.answered = mark, marks.fields_of(mark), mark.answered
+        self.mark = mark
+        self.fields = marks.fields_of(mark)
+        self.answered = mark.answered
         self.values: dict[Path, Any] = {}
         self.lost: dict[Path, Any] = {}
 
@@ -77,15 +79,20 @@ class Stack:
 
     def __init__(self, document: Marked, own: Json, lowest: Mark | None = None) -> None:
         """Lifts the layers from `lowest` upwards, or all of them, off the present values `own`."""
-        self._document, every = document, document.record.marks[:]
-        self.layers, self._base = [*map(Layer, every)], patches.merged({}, own)
+        self._document = document
+        every = document.record.marks[:]
+        self.layers = [*map(Layer, every)]
+        self._base = patches.merged({}, own)
         self._first = 0 if lowest is None else every.index(lowest)
         self._untried: list[Path] = []
         for layer in reversed(self.layers[self._first :]):
-            values = marks.values_of(document.record.desired) if layer.mark.group else self._base
+            values = self._base
+            if layer.mark.group:
+                values = marks.values_of(document.record.desired)
             layer.values = {each.path: patches.at(values, each.path) for each in layer.held()}
-            for field in () if layer.mark.group else layer.held():
-                marks.restore(self._base, field)
+            if not layer.mark.group:
+                for field in layer.held():
+                    marks.restore(self._base, field)
 
     def _lifted(self) -> list[Layer]:
         """Returns the lifted layers of ordinary rollouts."""
@@ -107,7 +114,8 @@ class Stack:
 
     def save(self) -> None:
         for layer in self.layers:
-            mark, before = layer.mark, layer.mark.fields
+            mark = layer.mark
+            before = layer.mark.fields
             if layer.lost and mark.HasField("trial"):
                 self._keep_soak_start(layer)
             marks.store_fields(mark, layer.fields)
@@ -116,7 +124,8 @@ class Stack:
 
     def _keep_soak_start(self, layer: Layer) -> None:
         """Stores when the device reported the lost values, because its later reports will be of others."""
-        confirmations, trial = confirmation.Confirmations(self._document.record), layer.mark.trial
+        confirmations = confirmation.Confirmations(self._document.record)
+        trial = layer.mark.trial
         paths = [
             at for at, it in layer.lost.items() if it is not None and not confirmations.objection(at, it)
         ]
@@ -124,7 +133,8 @@ class Stack:
 
     def _lose(self, layer: Layer, field: Field, holder: Holder) -> None:
         """Passes a field to another holder."""
-        mark, path = layer.mark, field.path
+        mark = layer.mark
+        path = field.path
         if field.holder == Holder.ROLLOUT:
             value = layer.values.pop(path, None)
             mark.has_refused |= holder == Holder.DEVICE
@@ -145,15 +155,20 @@ class Stack:
         `untried` is the result of `confirmation.untried` before the patch. A rollout that loses a field also
         frees it from the earlier ones that it has overridden. Do not call `own` afterwards.
         """
-        lost, self._untried = list(paths), untried
+        lost = list(paths)
+        self._untried = untried
         for layer in reversed(self.layers):
             for field in layer.decisions():
                 if not _overlaps(field.path, lost) or (field.holder == Holder.DEVICE and from_device):
                     continue
                 is_held = field.holder == Holder.ROLLOUT
                 is_open = is_held and field.path in untried and layer.mark.HasField("fetched_ms")
-                self._lose(layer, field, Holder.DEVICE if is_open and from_device else Holder.HAND)
-                lost += [field.path] * is_held
+                if is_open and from_device:
+                    self._lose(layer, field, Holder.DEVICE)
+                else:
+                    self._lose(layer, field, Holder.HAND)
+                if is_held:
+                    lost.append(field.path)
         _disown_fallbacks(self._document, paths)
 
     def cleared_by_device(self, paths: Collection[Path]) -> None:
@@ -202,7 +217,8 @@ class Stack:
 
     def give_up(self, paths: Collection[Path]) -> None:
         """Takes these fields from it."""
-        layer, self._untried = self.layers[self._first], confirmation.untried(self._document.record)
+        layer = self.layers[self._first]
+        self._untried = confirmation.untried(self._document.record)
         for field in layer.held():
             if field.path in paths:
                 self._lose(layer, field, Holder.OWN)
@@ -231,7 +247,8 @@ def _disown_fallbacks(document: Marked, paths: Collection[Path]) -> None:
         before = marks.restored_of(mark)
         after = [it._replace(is_fallback=False) if _overlaps(it.path, paths) else it for it in before]
         if after != before:
-            mark.restored, document.must_be_stored = patches.dumps(after), True
+            mark.restored = patches.dumps(after)
+            document.must_be_stored = True
 
 
 # ---- reading ----
@@ -259,12 +276,15 @@ def add(document: Marked, new: Mark) -> list[Path]:
 
     Returns the paths of the ordinary rollouts that it has evicted.
     """
-    every, evicted = document.record.marks, []
-    if (earlier := marks.find(document, new.id)) is not None:
+    every = document.record.marks
+    evicted = []
+    earlier = marks.find(document, new.id)
+    if earlier is not None:
         every.remove(earlier)
-    while (spare := [each for each in every[:] if not _decides_a_value(document, each)]) and (
-        len(spare) >= marks.MARKS_MAX or sum(it.ByteSize() for it in (*spare, new)) > marks.MARKS_BYTES_MAX
-    ):
+    while True:
+        spare = [each for each in every[:] if not _decides_a_value(document, each)]
+        if not spare or _has_room(spare, new):
+            break
         oldest = min(spare, key=lambda mark: (not mark.withdrawn, not mark.group))
         at = every[:].index(oldest)
         if not oldest.group:
@@ -273,6 +293,13 @@ def add(document: Marked, new: Mark) -> list[Path]:
         del every[at]
     every.append(new)
     return evicted
+
+
+def _has_room(spare: list[Mark], new: Mark) -> bool:
+    """Returns whether a new mark fits beside the marks that could be evicted."""
+    if len(spare) >= marks.MARKS_MAX:
+        return False
+    return sum(it.ByteSize() for it in (*spare, new)) <= marks.MARKS_BYTES_MAX
 
 
 def _decides_a_value(document: Marked, mark: Mark) -> bool:
@@ -289,5 +316,6 @@ def _bury(earlier: list[Mark], paths: list[Path]) -> None:
         for field in layer.decisions():
             if _overlaps(field.path, paths):
                 layer.decide(Field(field.path, field.depth, None, Holder.HAND))
-                paths += [field.path] * (field.holder == Holder.ROLLOUT)
+                if field.holder == Holder.ROLLOUT:
+                    paths.append(field.path)
         marks.store_fields(layer.mark, layer.fields)

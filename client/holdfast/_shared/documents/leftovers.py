@@ -53,10 +53,10 @@ def record_report(record: DeviceRecord, before: Json, after: Json) -> None:
 
 def record_current(record: DeviceRecord) -> bool:
     """Records that the device has applied all deletions. Returns whether that must be stored."""
-    had_suspects = bool(record.leftovers.suspected)
+    had_suspected = bool(record.leftovers.suspected)
     present = _checksums_of(marks.values_of(record.reported))
     _store(record, [each for each in record.leftovers.removed if each in present], [])
-    return had_suspects
+    return had_suspected
 
 
 def reported_paths(record: DeviceRecord) -> list[Path]:

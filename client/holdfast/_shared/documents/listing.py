@@ -20,8 +20,11 @@ from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.device_record_pb2 import DeviceSearch
 
-PAGE_DEFAULT, PAGE_MAX, PAGE_BYTES = 100, 1000, 1 << 20
-PAGE_SCANS, PAGE_MS = 20, 250
+PAGE_DEFAULT = 100
+PAGE_MAX = 1000
+PAGE_BYTES = 1 << 20
+PAGE_SCANS = 20
+PAGE_MS = 250
 SEARCH_KEYS: Final = 400
 """The most documents that one scan examines at a shard."""
 
@@ -93,7 +96,9 @@ async def find(store: Store, request: pb.DevicesFindRequest) -> pb.DevicesFindRe
 
 
 async def _page_of(store: Store, request: pb.DevicesFindRequest, walk: Walk) -> pb.DevicesFindResponse:
-    response, tally, limit = pb.DevicesFindResponse(), Tally(), request.limit or PAGE_DEFAULT
+    response = pb.DevicesFindResponse()
+    tally = Tally()
+    limit = request.limit or PAGE_DEFAULT
     found = size = long_scans = 0
     ends = {places.end for places in store.ranges_of(request.selection.prefix)}
     while True:
@@ -104,13 +109,13 @@ async def _page_of(store: Store, request: pb.DevicesFindRequest, walk: Walk) -> 
                 response.next = store.place_of(item.key)
                 break
             with suppress(RefusedError):  # it is damaged
-                size += (
-                    _add_line(store, item, response)
-                    if request.as_export
-                    else await _add(store, item, request, response)
-                )
+                if request.as_export:
+                    size += _add_line(store, item, response)
+                else:
+                    size += await _add(store, item, request, response)
                 found += 1
-        long_scans += response.next not in ends
+        if response.next not in ends:
+            long_scans += 1
         is_full = found >= limit or size >= PAGE_BYTES
         is_due = store.elapsed_ms >= PAGE_MS or (long_scans >= PAGE_SCANS and size > 0)
         if is_full or is_due or not response.next:
@@ -136,9 +141,12 @@ async def list_page(store: Store, request: pb.DevicesListRequest) -> pb.DevicesL
 
 
 async def count(store: Store, request: pb.DevicesCountRequest) -> pb.DevicesCountResponse:
-    search = await _search_of(store, query := DeviceSearch(selection=request.selection, by=request.by))
+    query = DeviceSearch(selection=request.selection, by=request.by)
+    search = await _search_of(store, query)
     paging = Paging(store, request, pb.DevicesCountRequest(selection=request.selection, by=request.by))
-    whole, tally, following = paging.places(), Tally(), b""
+    whole = paging.places()
+    tally = Tally()
+    following = b""
 
     async def count_in(places: KeyRange) -> None:
         nonlocal following

@@ -26,7 +26,8 @@ from holdfast.v1.device_record_pb2 import DeviceRecord
 
 Mark = DeviceRecord.Mark
 
-MARKS_MAX, MARKS_BYTES_MAX = 16, 256 << 10
+MARKS_MAX = 16
+MARKS_BYTES_MAX = 256 << 10
 EVERYTHING: Final[Path] = ()
 
 
@@ -109,7 +110,10 @@ def fields_of(mark: Mark) -> list[Field]:
 
 
 def store_fields(mark: Mark, fields: list[Field]) -> None:
-    mark.fields = patches.dumps([[*each[:3], int(each.holder)] for each in fields]) if fields else ""
+    if fields:
+        mark.fields = patches.dumps([[*each[:3], int(each.holder)] for each in fields])
+    else:
+        mark.fields = ""
 
 
 def fallbacks_of(mark: Mark) -> dict[Path, Any]:
@@ -217,7 +221,9 @@ def is_new(mark: Mark) -> bool:
 
 def awaited_paths(mark: Mark) -> list[Path]:
     """Returns the fields that a rollout holds, and that the device has yet to fetch."""
-    return paths_of(mark) if is_new(mark) else []
+    if not is_new(mark):
+        return []
+    return paths_of(mark)
 
 
 def unfetched(record: DeviceRecord) -> list[Mark]:
@@ -229,7 +235,9 @@ def fetched_values(record: DeviceRecord, own: Json) -> Json:
     """Returns own values without those of the ordinary rollouts that the device has not fetched yet."""
     own = patches.merged({}, own)
     for mark in reversed(unfetched(record)):
-        for field in () if mark.group else fields_of(mark):
+        if mark.group:
+            continue
+        for field in fields_of(mark):
             if field.holder == Holder.ROLLOUT:
                 restore(own, field)
     return own
@@ -237,11 +245,15 @@ def fetched_values(record: DeviceRecord, own: Json) -> Json:
 
 def sent_ms(mark: Mark) -> int:
     """Returns when the device fetched a rollout's values or, if they were withdrawn, when that happened."""
-    return mark.restored_ms if mark.withdrawn else mark.fetched_ms
+    if mark.withdrawn:
+        return mark.restored_ms
+    return mark.fetched_ms
 
 
 def sent_paths(mark: Mark) -> list[Path]:
-    return [each.path for each in restored_of(mark)] if mark.withdrawn else paths_of(mark)
+    if mark.withdrawn:
+        return [each.path for each in restored_of(mark)]
+    return paths_of(mark)
 
 
 def may_have_missed(mark: Mark) -> bool:
@@ -269,13 +281,16 @@ def record_fetch(document: Marked, *, unasked_by: int | None = None) -> bool:
 
     If a bridge pushes the settings without a request, `unasked_by` is the run of that bridge.
     """
-    record, waiting = document.record, unfetched(document.record)
+    record = document.record
+    waiting = unfetched(document.record)
     age_ms = document.now_ms - record.created_ms
     has_received = unasked_by is None and _record_receipt(record, age_ms)
     for mark in waiting:
-        mark.fetched_ms, mark.answered = age_ms, False
+        mark.fetched_ms = age_ms
+        mark.answered = False
         if unasked_by is not None and mark.HasField("trial"):
-            mark.trial.unasked, mark.trial.run = True, unasked_by
+            mark.trial.unasked = True
+            mark.trial.run = unasked_by
     return bool(waiting) or has_received
 
 
@@ -286,7 +301,8 @@ def _record_receipt(record: DeviceRecord, age_ms: int) -> bool:
     """
     missed = [mark.trial for mark in record.marks[:] if may_have_missed(mark)]
     for trial in missed:
-        trial.unasked, trial.received_ms = False, max(trial.received_ms, age_ms)
+        trial.unasked = False
+        trial.received_ms = max(trial.received_ms, age_ms)
     return bool(missed)
 
 
@@ -301,10 +317,12 @@ def record_contact(document: Marked, *, is_sync: bool, reported: str = "", is_cu
     must_write = _record_receipt(record, age_ms)
     for mark in record.marks[:]:
         if has_doubts(mark):
-            must_write |= _confirm(record, mark, None if is_current else json.loads(reported or "{}"), age_ms)
-    for mark in () if is_sync else unfetched(record):
-        if _is_reported(record, mark):  # so it has fetched the values in a way that no node has seen
-            mark.fetched_ms = age_ms
+            report = None if is_current else json.loads(reported or "{}")
+            must_write |= _confirm(record, mark, report, age_ms)
+    if not is_sync:
+        for mark in unfetched(record):
+            if _is_reported(record, mark):  # so it has fetched the values in a way that no node has seen
+                mark.fetched_ms = age_ms
     for mark in record.marks[:]:
         if reported and mark.group and not mark.has_run and _runs_candidate(document, mark):
             mark.has_run = must_write = True
@@ -319,7 +337,8 @@ def _runs_candidate(document: Marked, mark: Mark) -> bool:
     change = rule and rule.find(mark.id)
     if not (rule and change and change.state is State.TRYING and mark.HasField("fetched_ms")):
         return False
-    values, reported = rule.fields_of(change), values_of(document.record.reported)
+    values = rule.fields_of(change)
+    reported = values_of(document.record.reported)
     given = [each.path for each in fields_of(mark) if values.get(each.path) is not None]
     return bool(given) and all(patches.agrees(values[path], patches.at(reported, path)) for path in given)
 
@@ -329,7 +348,8 @@ def _is_reported(record: DeviceRecord, mark: Mark) -> bool:
 
     Deletions alone prove nothing.
     """
-    desired, reported = values_of(record.desired), trusted_report(record)
+    desired = values_of(record.desired)
+    reported = trusted_report(record)
     pairs = [(patches.at(desired, path), patches.at(reported, path)) for path in paths_of(mark)]
     return any(wanted is not None for wanted, _ in pairs) and all(patches.agrees(*pair) for pair in pairs)
 
@@ -343,7 +363,8 @@ def _confirm(record: DeviceRecord, mark: Mark, report: Json | None, age_ms: int)
     if report is None:
         after = [each for each in before if each.holder != Holder.UNCONFIRMED]
     else:
-        named, after = patches.fields(report), before[:]
+        named = patches.fields(report)
+        after = before[:]
         for path, field in {each.path: each for each in before if each.holder == Holder.UNCONFIRMED}.items():
             if any(overlap(path, each) for each in named):
                 after.remove(field)

@@ -27,7 +27,9 @@ def _update_or_note(request: pb.DevicesUpdateRequest) -> Write:
     is_update = (
         request.HasField("row") or request.reset_paths or (has_patch and not request.HasField("connection"))
     )
-    return (Update if is_update else Note)(request)
+    if is_update:
+        return Update(request)
+    return Note(request)
 
 
 WRITE_OF: Final[dict[type, Callable[[Any], Write]]] = {
@@ -52,7 +54,8 @@ async def _read_for_response(store: Store, request: pb.DevicesGetRequest) -> Doc
         sent = (await store.write(pb.DevicesGetRequest(device=request.device, **options))).document.desired
         if sent.point == document.point("desired") and not document.has_leapt:
             return document
-        revision, document = document.key_revision, await read_document(store, request.device)
+        revision = document.key_revision
+        document = await read_document(store, request.device)
         if sent.point == document.point("desired") and not document.has_leapt:
             return document
         if document.key_revision == revision:  # the cluster is full
@@ -96,19 +99,24 @@ async def response_to_get(
 ) -> pb.DevicesGetResponse:
     if request.fetch:
         return views.response(document, request.view, None)
-    run = await store.bridge_run() if views.needs_bridge_run(document, request.view) else 0
+    run = 0
+    if views.needs_bridge_run(document, request.view):
+        run = await store.bridge_run()
     return views.response(document, request.view, run)
 
 
 async def get_schema(store: Store, _: object = None) -> pb.DevicesGetSchemaResponse:
     text = await stored_schema(store)
-    return pb.DevicesGetSchemaResponse(schema=store.rules.schema if text is None else text)
+    if text is None:
+        text = store.rules.schema
+    return pb.DevicesGetSchemaResponse(schema=text)
 
 
 async def set_schema(store: Store, request: pb.DevicesSetSchemaRequest) -> pb.DevicesSetSchemaResponse:
+    kind: Any = {"delete": {}}
     if request.schema:
         await schema.check_new(request.schema, store.take_turn)
-    kind: Any = {"put": {"value": request.schema.encode()}} if request.schema else {"delete": {}}
+        kind = {"put": {"value": request.schema.encode()}}
     await store.ask(cache.Operation(key=SCHEMA_KEY, **kind))
     return pb.DevicesSetSchemaResponse()
 

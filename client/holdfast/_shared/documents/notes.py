@@ -26,7 +26,8 @@ class Note(Write):
     def apply(self, document: Document, attempt: Attempt) -> Effect:
         if not document.key_revision:
             return Effect.NONE
-        record, note = document.record, self.request.connection
+        record = document.record
+        note = self.request.connection
         home = attempt.inputs.store.home.number
         has_changed = connections.apply(record, note, document.now_ms, home)
         for event in note.events[:EVENTS_MAX]:
@@ -41,7 +42,9 @@ class Note(Write):
             has_changed |= evidence.record_connection(record, alive_ms)
         if note.HasField("heard_ms"):
             has_changed |= _record_contact(document, note)
-        return Effect.STORE if has_changed else Effect.NONE
+        if has_changed:
+            return Effect.STORE
+        return Effect.NONE
 
     def response(self, draft: Draft) -> pb.DevicesUpdateResponse:
         return pb.DevicesUpdateResponse(version=draft.document.key_revision and draft.document.version)

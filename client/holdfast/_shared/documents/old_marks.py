@@ -1,7 +1,8 @@
 """The one reader of the marks in which standing rollouts kept their defaults up to 0.7.0.
 
 An *old mark* is a layer like that of an ordinary rollout: it holds fields, and has their predecessors. It
-also keeps the defaults that own values cover. Converting never changes `desired`.
+also keeps the *covered* defaults: those that do not apply, because the device has its own value. Converting
+never changes `desired`.
 
 Invariant: composing a converted document gives it the settings that 0.7.0 would have given it in the end.
 
@@ -48,13 +49,17 @@ def is_due(document: Marked) -> bool:
 
 def _is_recalled(mark: Mark, groups: Groups) -> bool:
     """Returns whether a rollout was undone whose defaults the device has kept outside of its group."""
-    change = _change_of(mark, groups) if mark.group.startswith(PREFIX) else None
+    change = None
+    if mark.group.startswith(PREFIX):
+        change = _change_of(mark, groups)
     return change is not None and change.state is State.UNDONE
 
 
 def _change_of(mark: Mark, groups: Groups) -> GroupChange | None:
     rule = groups.by_change.get(mark.id)
-    return rule.find(mark.id) if rule else None
+    if not rule:
+        return None
+    return rule.find(mark.id)
 
 
 def _rest_of(mark: Mark) -> OldMark:
@@ -146,16 +151,20 @@ class _Conversion:
     """
 
     def __init__(self, document: Marked, notes: Inheritance) -> None:
-        self._document, self._notes, record = document, notes, document.record
+        self._document = document
+        self._notes = notes
+        record = document.record
         self._every = record.marks[:]
         self._old = [mark for mark in self._every if mark.standing]
         self._rules = document.groups.of_device(document.device, marks.values_of(record.labels))
-        self._desired, self.base = marks.values_of(record.desired), marks.values_of(record.desired)
+        self._desired = marks.values_of(record.desired)
+        self.base = marks.values_of(record.desired)
         self.values = _lifted(self.base, self._every)
         self._names = {mark.id: self._group_of(mark) for mark in self._old}
 
     def run(self, *, has_bridge: bool) -> None:
-        record, sources = self._document.record, self._sources()
+        record = self._document.record
+        sources = self._sources()
         for mark in self._old:
             visible = (at for at in layers.held_paths(self._document, mark) if at in sources)
             self._notes.inherited |= dict.fromkeys(visible, self._names[mark.id])
@@ -170,28 +179,36 @@ class _Conversion:
 
     def _group_of(self, mark: Mark) -> str:
         """Returns the group from which the device inherits a mark's defaults."""
-        rule, change = self._document.groups.by_change.get(mark.id), _change_of(mark, self._document.groups)
+        rule = self._document.groups.by_change.get(mark.id)
+        change = _change_of(mark, self._document.groups)
         if rule is None or change is None:
             return PREFIX + mark.name
         # An aborted rollout took nothing from the devices that left, unless another one had replaced it.
         is_served = any(each.state in (State.TRYING, State.STANDING) for each in rule.changes)
         is_kept = change.state is State.ABORTED and not (is_served or mark.withdrawn or marks.is_new(mark))
-        return PREFIX + mark.name if is_kept and rule not in self._rules else rule.name
+        if is_kept and rule not in self._rules:
+            return PREFIX + mark.name
+        return rule.name
 
     def _sources(self) -> dict[Path, str]:
         """Returns the group of each field's newest default, although an ordinary rollout may lie over it."""
         return {path: self._names[it.id] for it in self._old for path in _present(self.values[it.id])}
 
     def _note_fallbacks(self, *, may_use_reports: bool) -> None:
-        fallbacks, doubted = self._notes.fallbacks, list[Path]()
+        fallbacks = self._notes.fallbacks
+        doubted = list[Path]()
         for mark in self._every:
             lost = [each.path for each in marks.restored_of(mark) if each.value is None]
             doubted += lost + marks.paths_of(mark, Holder.LATER_ROLLOUT)
-            fallbacks |= dict.fromkeys(lost if mark.standing else ())
+            if mark.standing:
+                fallbacks |= dict.fromkeys(lost)
         is_doubted = PathSet(doubted).overlaps
-        for mark in reversed(self._old) if may_use_reports else ():
-            reported = marks.fallbacks_of(mark).items()
-            fallbacks |= {at: it for at, it in reported if at in self.values[mark.id] and not is_doubted(at)}
+        if may_use_reports:
+            for mark in reversed(self._old):
+                reported = marks.fallbacks_of(mark).items()
+                fallbacks |= {
+                    at: it for at, it in reported if at in self.values[mark.id] and not is_doubted(at)
+                }
         beneath = _beneath(self.base, (path for mark in self._old for path in self.values[mark.id]))
         fallbacks |= beneath
         self.base = composing.without(self.base, beneath)
@@ -220,7 +237,9 @@ class _Conversion:
     def _keep_hidden(self) -> None:
         """Makes a fallback of a default that another rollout lies over, if no rule can give it again."""
         for mark in self._old:
-            values = {} if mark.id in self._document.groups.by_change else _present(self.values[mark.id])
+            values = {}
+            if mark.id not in self._document.groups.by_change:
+                values = _present(self.values[mark.id])
             visible = layers.held_paths(self._document, mark)
             self._notes.fallbacks |= {path: it for path, it in values.items() if path not in visible}
 
@@ -245,7 +264,8 @@ class _Conversion:
         marks.store_fields(mark, fields)
         mark.DiscardUnknownFields()
         mark.ClearField("fallbacks")
-        mark.standing, mark.group = False, self._names[mark.id]
+        mark.standing = False
+        mark.group = self._names[mark.id]
         if not is_known:
             mark.withdrawn = True
             mark.ClearField("fetched_ms")
@@ -254,11 +274,14 @@ class _Conversion:
 
     def _note_problems(self, sources: Mapping[Path, str]) -> None:
         """Notes the groups that had won a field which they would now lose, and the aborted defaults."""
-        notes, candidates = self._notes, trials.candidates(self._document)
+        notes = self._notes
+        candidates = trials.candidates(self._document)
         offers = composing.offers_of_groups(self._rules, candidates, {})
-        winning, offered = composing.compose({}, offers, PathSet()).sources, dict(offers)
+        winning = composing.compose({}, offers, PathSet()).sources
+        offered = dict(offers)
         for path, name in sources.items():
-            if (default := offered.get(name, {}).get(path)) is None:
+            default = offered.get(name, {}).get(path)
+            if default is None:
                 continue
             if winning.get(path) != (name, default):
                 notes.winners[path] = name
@@ -271,7 +294,8 @@ class _Conversion:
 
 def stand_ins(record: DeviceRecord) -> Groups:
     """Returns rules that give a device just what its old marks have. Each is named after its rollout."""
-    values, rules = _lifted(marks.values_of(record.desired), record.marks[:]), []
+    values = _lifted(marks.values_of(record.desired), record.marks[:])
+    rules = []
     labels = marks.values_of(record.labels).items()
     checksums = {zlib.crc32(f"{name}\0{value}".encode()) for name, value in labels}
     for at, mark in enumerate(record.marks[:]):
@@ -300,7 +324,9 @@ def readable(document: Marked) -> Marked:
     """Returns the document, or a converted copy if it has old marks."""
     if not has_any(document.record):
         return document
-    groups = document.groups if document.groups.is_adopted else stand_ins(document.record)
+    groups = document.groups
+    if not groups.is_adopted:
+        groups = stand_ins(document.record)
     converted = _Copy(document.device, copy.deepcopy(document.record), groups, document.now_ms)
     convert(converted)
     return converted
@@ -310,14 +336,18 @@ class Loan:
     """A document that is converted for the time of one write, and that 0.7.0 can read again afterwards."""
 
     def __init__(self, document: Marked, *, has_bridge: bool) -> None:
-        self._document, self._groups, record = document, document.groups, document.record
+        self._document = document
+        self._groups = document.groups
+        record = document.record
         self._saved = {mark.id: copy.deepcopy(mark) for mark in record.marks[:] if mark.standing}
-        base, must_be_stored = marks.values_of(record.desired), document.must_be_stored
+        base = marks.values_of(record.desired)
+        must_be_stored = document.must_be_stored
         self._values = _lifted(base, record.marks[:])
         self._beneath = _beneath(base, (path for each in self._saved for path in self._values[each]))
         document.groups = stand_ins(record)
         convert(document, has_bridge=has_bridge)
-        document.must_be_stored, self.lent = must_be_stored, self.defaults()
+        document.must_be_stored = must_be_stored
+        self.lent = self.defaults()
 
     def defaults(self) -> dict[Path, str]:
         """Returns the rollout of each default that the device has now."""
@@ -326,9 +356,13 @@ class Loan:
 
     def give_back(self) -> bool:
         """Turns the trial records into old marks again. Returns whether those express the settings."""
-        document, record, defaults = self._document, self._document.record, self.defaults()
-        desired, fallbacks = marks.values_of(record.desired), Inheritance.of(record).fallbacks
-        settings, gained = composing.without(desired, defaults), defaults.keys() - self.lent.keys()
+        document = self._document
+        record = self._document.record
+        defaults = self.defaults()
+        desired = marks.values_of(record.desired)
+        fallbacks = Inheritance.of(record).fallbacks
+        settings = composing.without(desired, defaults)
+        gained = defaults.keys() - self.lent.keys()
         values = _lifted(settings, [mark for mark in record.marks[:] if not mark.group])
         for path, value in self._beneath.items():
             if fallbacks.get(path) is not None and patches.at(settings, path) is None:
@@ -356,7 +390,10 @@ class Loan:
         fields += [Field(path, len(path), None, _UNSENT) for path in unsent if path in held]
         rest = _rest_of(saved)
         covered = [(path, it) for path, it in _present(defaults).items() if path not in held]
-        rest.covered = patches.dumps(covered) if covered and not self._document.record.row_deleted else ""
+        if covered and not self._document.record.row_deleted:
+            rest.covered = patches.dumps(covered)
+        else:
+            rest.covered = ""
         old = Mark.FromString(rest.SerializeToString())
         for field in ("fields", "fetched_ms", "answered", "has_refused", "restored", "trial"):
             old.ClearField(field)

@@ -31,7 +31,10 @@ def check_deletion(namespace: str, table: OwningTable, device: str, record: Devi
 
 def is_acknowledgement(patch: patches.Json, desired: patches.Json) -> bool:
     """Returns whether a patch only deletes desired values, or sets them to what they already are."""
-    return all(
-        value is None or ((wanted := patches.at(desired, path)) is not None and patches.agrees(wanted, value))
-        for path, value in patches.fields(patch).items()
-    )
+    for path, value in patches.fields(patch).items():
+        if value is None:
+            continue
+        wanted = patches.at(desired, path)
+        if wanted is None or not patches.agrees(wanted, value):
+            return False
+    return True

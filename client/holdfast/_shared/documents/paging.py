@@ -37,8 +37,10 @@ class Paging:
 
     def places(self) -> KeyRange:
         """Returns the places that are still to be read. Raises INVALID if `page` is not of this search."""
-        page, until = self._request.page, self._request.until
-        place, checksum = page[:-CHECKSUM_BYTES], page[-CHECKSUM_BYTES:]
+        page = self._request.page
+        until = self._request.until
+        place = page[:-CHECKSUM_BYTES]
+        checksum = page[-CHECKSUM_BYTES:]
         if checksum == self._checksum(place):
             return KeyRange(place, until)
         if page and self._needs_checksum() and not self._is_start_of_shard(page):

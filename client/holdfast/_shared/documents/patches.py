@@ -66,7 +66,9 @@ def encoded(values: Json) -> str:
     It may spell a number differently, such as 1e16 for 1e+16, but not where that could decide on a limit.
     """
     data: bytes = _json().encode(values)
-    return data.decode() if len(data) <= _SMALL_BYTES else dumps(values)
+    if len(data) <= _SMALL_BYTES:
+        return data.decode()
+    return dumps(values)
 
 
 def loads(text: str) -> Any:
@@ -92,13 +94,17 @@ def path_of(text: str) -> Path:
 
 def printable(text: str) -> str:
     """Returns the text with its unprintable characters escaped."""
-    return text if text.isprintable() else "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)
+    if text.isprintable():
+        return text
+    return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)
 
 
 def where(path: Iterable[object]) -> str:
     """Formats a path that begins with its section for an error message, as in desired/net/mtu."""
     data = printable(pointer(path)[1:]).encode()
-    return data[:200].decode(errors="ignore") + "..." * (len(data) > 200)
+    if len(data) > 200:
+        return data[:200].decode(errors="ignore") + "..."
+    return data.decode()
 
 
 # ---- checks ----
@@ -147,16 +153,22 @@ def _unobjectionable(text: str) -> Json | None:
     which leaves a colon less.
     """
     try:
-        data = _json().encode(value := _json().decode(text))
+        value = _json().decode(text)
+        data = _json().encode(value)
     except _decode_error(), ValueError, RecursionError:
         return None
-    colons = text.count(":") + ("\\" in text and text.lower().count("\\u003a"))
-    return value if type(value) is dict and data.count(b":") == colons and _is_modest(data) else None
+    colons = text.count(":")
+    if "\\" in text:
+        colons += text.lower().count("\\u003a")
+    if type(value) is dict and data.count(b":") == colons and _is_modest(data):
+        return value
+    return None
 
 
 def parsed(text: str, section: str) -> Json:
     """Parses a JSON object and checks it as `checked` does."""
-    if (document := _unobjectionable(text)) is not None:
+    document = _unobjectionable(text)
+    if document is not None:
         return document
     try:
         value = _decode(text)
@@ -172,9 +184,8 @@ def parsed(text: str, section: str) -> Json:
 def checked(given: object, section: str) -> Json:
     """Copies a mapping. Checks that it holds only JSON values and is not nested too deeply."""
     if not isinstance(given, Mapping):
-        raise wrong_type(
-            section, "a dict", given, "json.loads(...)" if isinstance(given, str | bytes) else ""
-        )
+        advice = "json.loads(...)" if isinstance(given, str | bytes) else ""
+        raise wrong_type(section, "a dict", given, advice)
     document: Json = _copy(given, (section,), itertools.count())
     return document
 
@@ -208,7 +219,9 @@ def number_of(value: Decimal) -> int | float:
     """Converts a database's NUMERIC as JSON would. Whole numbers stay exact."""
     if value.is_nan():
         return math.nan
-    return int(value) if math.isfinite(value) and value == value.to_integral_value() else float(value)
+    if math.isfinite(value) and value == value.to_integral_value():
+        return int(value)
+    return float(value)
 
 
 def is_exact(value: Decimal) -> bool:
@@ -272,7 +285,8 @@ def _scalar(value: Any, path: tuple[object, ...]) -> Any:
 
 def within_size(text: str, section: str, verb: str = "has") -> str:
     """Returns a section's JSON text unchanged, or raises INVALID if it exceeds `BYTES_MAX`."""
-    if (size := len(text.encode())) > BYTES_MAX:
+    size = len(text.encode())
+    if size > BYTES_MAX:
         raise invalid(section, f"{verb} {size} bytes, at most {BYTES_MAX} are allowed")
     return text
 
@@ -301,9 +315,11 @@ def text_of(patch: Json, section: str) -> str:
     except ValueError, RecursionError:
         data = b"null"
     if b"null" in data or not _is_modest(data):  # msgspec writes null for a number that is not finite
-        patch_of(text := dumps(patch), section)
+        text = dumps(patch)
+        patch_of(text, section)
     else:
-        _check_fields(patch, text := data.decode(), section)
+        text = data.decode()
+        _check_fields(patch, text, section)
     return text
 
 
@@ -364,10 +380,12 @@ def difference(before: Json, after: Json) -> Json:
         return after.copy()
     patch: Json = {name: None for name in before if name not in after}
     for name, new in after.items():
-        if (old := before.get(name)) is new:
+        old = before.get(name)
+        if old is new:
             continue
         if type(old) is type(new) is dict:
-            if inner := difference(old, new):
+            inner = difference(old, new)
+            if inner:
                 patch[name] = inner
         elif not is_identical(old, new):
             patch[name] = new
@@ -383,7 +401,8 @@ def at(document: Any, path: Path) -> Any:
 
 def replacing(before: Json, patch: Json, path: Path) -> Json:
     """Returns the patch with deletions added, so that its object at `path` replaces the old one."""
-    name, old = path[0], before.get(path[0])
+    name = path[0]
+    old = before.get(path[0])
     if type(old) is not dict or type(patch[name]) is not dict:
         return patch
     if path[1:]:
@@ -422,7 +441,8 @@ def delta(desired: Json, reported: Json) -> Json:
         if actual is None and not name.isascii():
             actual = reported.get(_composed(name), reported.get(unicodedata.normalize("NFD", name)))
         if wanted and type(wanted) is dict and (actual is None or type(actual) is dict):
-            if inner := delta(wanted, actual or {}):
+            inner = delta(wanted, actual or {})
+            if inner:
                 differing[name] = inner
         elif not agrees(wanted, actual):
             differing[name] = wanted

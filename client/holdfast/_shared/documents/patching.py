@@ -41,7 +41,8 @@ class Patching(Write):
         """Adds to a new receipt what a retry's response needs."""
 
     def apply(self, document: Document, attempt: Attempt) -> Effect:
-        request, is_new = self.request, not document.key_revision
+        request = self.request
+        is_new = not document.key_revision
         receipt = None
         if self.content:
             # After a restart, a device may use an id again.
@@ -71,11 +72,15 @@ class Patching(Write):
         if not must_write and not should_write:
             return Effect.NONE
         if receipt is not None:
-            receipt.answer = 0 if has_changed else document.revision(*self.texts) + 1
+            receipt.answer = 0
+            if not has_changed:
+                receipt.answer = document.revision(*self.texts) + 1
             receipt.created = is_new
             self.describe(receipt, document)
             document.record.receipts.append(receipt)
-        return Effect.STORE if must_write else Effect.OPTIONAL
+        if must_write:
+            return Effect.STORE
+        return Effect.OPTIONAL
 
 
 def earlier_attempt(
@@ -95,6 +100,11 @@ def version_after(earlier: DeviceRecord.Receipt, document: Document) -> int:
 
     Without a version in the receipt, the present one is right only if no section has changed since.
     """
-    revision, latest = earlier.answer - 1, document.revision(*SECTIONS)
+    if earlier.version:
+        return earlier.version
+    revision = earlier.answer - 1
+    latest = document.revision(*SECTIONS)
     is_same_document = latest or earlier.id or document.key_revision == revision
-    return earlier.version or (document.version if is_same_document and latest <= revision else 0)
+    if is_same_document and latest <= revision:
+        return document.version
+    return 0

@@ -34,26 +34,33 @@ def preface_of(record: DeviceRecord, tag: bytes, revision: int) -> bytes:
     preface = _AS_SEALS.pack(SEAL_TAG, tag, SEAL_TAG, revision) + b"\x40" + varint(record.version)
     if record.HasField("row_version"):
         preface += b"\x88\x01" + varint(record.row_version)
-    return preface + _IS_PARTIAL if record.is_partial else preface
+    if not record.is_partial:
+        return preface
+    return preface + _IS_PARTIAL
 
 
 def tag_in(data: bytes) -> bytes:
     """Returns the tag of the point from an encoded record, or b'' if that has no preface."""
-    return data[1:7] if data and data[0] == SEAL_TAG else b""
+    if data and data[0] == SEAL_TAG:
+        return data[1:7]
+    return b""
 
 
 def settings_response(device: str, value: bytes, key_revision: int, home: Home) -> bytes | None:
     """Encodes the response to a Get with VIEW_DESIRED. Returns None for a copy, or if there is no preface."""
-    if (start := _match_start(value)) is None or not value.endswith(home.seal(device, key_revision)):
+    start = _match_start(value)
+    if start is None or not value.endswith(home.seal(device, key_revision)):
         return None
     tag, stored_revision, version, row_version, is_partial, created_ms, encoded_size = start.groups()
     size = 0
     for byte in encoded_size[::-1]:
         size = size << 7 | byte & 127
-    text = value[(at := start.end()) : at + size]
+    at = start.end()
+    text = value[at : at + size]
     if len(text) != size or not (text.isascii() or _is_text(text)):  # a client would fail to parse its frame
         return None
-    revision, name = int.from_bytes(stored_revision, "little") or key_revision, device.encode()
+    revision = int.from_bytes(stored_revision, "little") or key_revision
+    name = device.encode()
     point = b"%x.%b" % (revision, tag)
     # DeviceSection.json, revision and point
     section = b"".join(
@@ -73,7 +80,9 @@ def settings_response(device: str, value: bytes, key_revision: int, home: Home) 
         created_ms,
         version,
     ]
-    document = b"".join([*parts, b"\x50", row_version] if row_version else parts)
+    if row_version:
+        parts += (b"\x50", row_version)
+    document = b"".join(parts)
     return b"\x0a" + varint(len(document)) + document
 
 

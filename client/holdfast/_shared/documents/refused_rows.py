@@ -25,7 +25,9 @@ class RefusedRow(Write):
         self.request = request
 
     def apply(self, document: Document, attempt: Attempt) -> Effect:
-        row, record, inputs = self.request.row, document.record, attempt.inputs
+        row = self.request.row
+        record = document.record
+        inputs = attempt.inputs
         ownership.check_write(inputs.store.namespace, inputs.rules.table, ["desired"], row.job_id)
         rewinds = row.rewinds if row.HasField("rewinds") else None
         self._is_superseded = rows.is_superseded(record.row_version, row.version, rewinds)

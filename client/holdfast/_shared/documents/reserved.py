@@ -40,7 +40,8 @@ def check_value(key: bytes, value: bytes | None, ttl_ms: int) -> None:
 
 def _check_schema(value: bytes) -> None:
     advice = "Set the schema with `holdfast device schema -n NAMESPACE --file`"
-    if (text := schema_in(value)).encode() != value:
+    text = schema_in(value)
+    if text.encode() != value:
         raise _refusal(f"and holds a JSON Schema of up to 64 KiB in UTF-8. {advice}")
     try:
         schema.check_loaded(text)

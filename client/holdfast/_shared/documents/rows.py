@@ -21,7 +21,9 @@ def version_of(given: object) -> int:
 
     Raises INVALID for anything else, including a float that may have been rounded.
     """
-    number = Decimal(given) if isinstance(given, str) and _DIGITS.fullmatch(given) else given
+    number = given
+    if isinstance(given, str) and _DIGITS.fullmatch(given):
+        number = Decimal(given)
     if isinstance(number, float) and abs(number) < _EXACT_FLOAT_MAX:
         number = Decimal(number)
     is_number = number.is_finite() if isinstance(number, Decimal) else not isinstance(number, bool)
@@ -66,5 +68,7 @@ def is_deleted(record: DeviceRecord) -> bool:
         return False
     # 0 is the latest revision.
     changes = [revision or VERSION_MAX for revision in record.desired.revisions]
-    row_revision = (record.row_revision or VERSION_MAX) if record.HasField("row_revision") else 0
+    row_revision = 0
+    if record.HasField("row_revision"):
+        row_revision = record.row_revision or VERSION_MAX
     return max(changes, default=0) <= row_revision

@@ -26,9 +26,10 @@ from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.device_record_pb2 import DeviceRecord, DeviceSearch
 
 BY_MAX: Final = 4
-GROUPS_MAX: Final = 1000
+BUCKETS_MAX: Final = 1000
+"""A *bucket* of a count holds the devices that have the same values for `by`. The API calls it a group."""
 VALUE_BYTES_MAX: Final = 256
-"""The maximum size of a value that names a group or appears in a doubt."""
+"""The maximum size of a value that names a bucket or appears in a doubt."""
 WORK_MAX: Final = 512 << 10
 """The work limit for a page, about 4 ms, measured in bytes of JSON parsed in the same time."""
 KEY_WORK: Final = 400
@@ -40,18 +41,22 @@ def _plain(value: Any) -> Any:
         return {name: _plain(value[name]) for name in sorted(value)}
     if type(value) is list:
         return [*map(_plain, value)]
-    return int(value) if type(value) is float and value.is_integer() and abs(value) < 1e21 else value
+    if type(value) is float and value.is_integer() and abs(value) < 1e21:
+        return int(value)
+    return value
 
 
-def _group_text(value: Any) -> str:
-    """Returns the JSON text by which a value is grouped in a count, or "" if it is too long.
+def _bucket_text(value: Any) -> str:
+    """Returns the JSON text by which a value is counted, or "" if it is too long.
 
     Equal values, such as 1 and 1.0, get the same text.
     """
     text = encode_basestring(value) if type(value) is str else patches.dumps(value)
     if len(text) > VALUE_BYTES_MAX or (not text.isascii() and len(text.encode()) > VALUE_BYTES_MAX):
         return ""
-    return text if type(value) is str else patches.dumps(_plain(value))
+    if type(value) is str:
+        return text
+    return patches.dumps(_plain(value))
 
 
 class Tally:
@@ -59,27 +64,27 @@ class Tally:
 
     def __init__(self) -> None:
         self.total = 0
-        self.groups: Counter[tuple[str, ...]] = Counter()
+        self.buckets: Counter[tuple[str, ...]] = Counter()
         self._doubts: dict[tuple[str, Doubt], pb.DeviceDoubt] = {}
         self._doubted: Counter[tuple[str, Doubt]] = Counter()
         self._scan = pb.DeviceScan()
 
     def doubt(self, about: str, kind: Doubt, device: str, value: Any) -> None:
         if (about, kind) not in self._doubts:
-            shown = _group_text(value) or json.dumps(patches.dumps(value)[:40] + "...")
+            shown = _bucket_text(value) or json.dumps(patches.dumps(value)[:40] + "...")
             self._doubts[about, kind] = pb.DeviceDoubt(about=about, kind=kind, device=device, value=shown)
         self._doubted[about, kind] += 1
 
     def add(self, other: pb.DevicesCountResponse) -> None:
-        """Adds the counts and doubts of another page. Raises INVALID if there are too many groups."""
+        """Adds the counts and doubts of another page. Raises INVALID if there are too many buckets."""
         self.total += other.total
-        for group in other.groups:
-            self.groups[tuple(group.values[:])] += group.count
+        for bucket in other.groups:
+            self.buckets[tuple(bucket.values[:])] += bucket.count
         self.add_doubts(other.doubts)
         self.add_scan(other.scan)
-        if len(self.groups) > GROUPS_MAX:
+        if len(self.buckets) > BUCKETS_MAX:
             raise invalid(
-                "by", f"finds more than {GROUPS_MAX} different values: select fewer devices, or list them"
+                "by", f"finds more than {BUCKETS_MAX} different values: select fewer devices, or list them"
             )
 
     def add_doubts(self, doubts: Sequence[pb.DeviceDoubt]) -> None:
@@ -94,8 +99,9 @@ class Tally:
         self._scan.reason = self._scan.reason or scan.reason
 
     def message(self) -> pb.DevicesCountResponse:
-        response = pb.DevicesCountResponse(total=self.total, scan=self._scan if self._scan.devices else None)
-        for values, count in sorted(self.groups.items(), key=lambda group: (-group[1], group[0])):
+        scan = self._scan if self._scan.devices else None
+        response = pb.DevicesCountResponse(total=self.total, scan=scan)
+        for values, count in sorted(self.buckets.items(), key=lambda bucket: (-bucket[1], bucket[0])):
             response.groups.add(values=values, count=count)
         for name in sorted(self._doubts):
             response.doubts.append(self._doubts[name])
@@ -150,7 +156,8 @@ class Search:
         """Validates the search. Raises INVALID if it is malformed."""
         if len(message.by) > BY_MAX:
             raise invalid("by", f"has {len(message.by)} paths, at most {BY_MAX} are allowed")
-        self.selection, self._by = Selection(message.selection, message.run), message.by[:]
+        self.selection = Selection(message.selection, message.run)
+        self._by = message.by[:]
         self._home = Home(message.home) if message.HasField("home") else None
         self.by = [path_of(each, "by") for each in self._by]
         self._readers = [reader_of(path, message.run) for path in self.by]
@@ -162,9 +169,15 @@ class Search:
     def run(
         self, items: Sequence[tuple[Any, ...]], now_ms: int, limit: int, key_offset: int = 0
     ) -> PageResult:
-        tally, matches, groups, size, examined = Tally(), list[int](), [], 0, 0
-        size_max, is_open = WORK_MAX // self._weight, self.selection.is_open
-        takes_live, takes_deleted = self.selection.takes_live, self.selection.takes_deleted
+        tally = Tally()
+        matches = list[int]()
+        buckets = []
+        size = 0
+        examined = 0
+        size_max = WORK_MAX // self._weight
+        is_open = self.selection.is_open
+        takes_live = self.selection.takes_live
+        takes_deleted = self.selection.takes_deleted
         for item in items:
             if size >= size_max or 0 < limit <= len(matches):
                 break
@@ -172,25 +185,29 @@ class Search:
             if not item[1].startswith((DEFLATED, PLAIN)):
                 continue
             try:
-                device, data = item[0][key_offset:].decode(), unpacked(item[1])
+                device = item[0][key_offset:].decode()
+                data = unpacked(item[1])
                 size += KEY_WORK + len(data)
-                if not (record := parsed(data)).created_ms:
+                record = parsed(data)
+                if not record.created_ms:
                     continue
-                if not (takes_deleted if rows.is_gone(record) else takes_live):
+                is_taken = takes_deleted if rows.is_gone(record) else takes_live
+                if not is_taken:
                     continue
                 if not is_open and not self._judge(record, item, now_ms, device, tally):
                     continue
                 if self._readers:
-                    group = tuple([_group_text(read(record)) for read in self._readers])
-                    if "" in group:
-                        at = group.index("")
+                    bucket = tuple([_bucket_text(read(record)) for read in self._readers])
+                    if "" in bucket:
+                        at = bucket.index("")
                         tally.doubt(self._by[at], INCOMPARABLE, device, self._readers[at](record))
                     else:
-                        groups.append(group)
+                        buckets.append(bucket)
             except (DecodeError, zlib.error, *DAMAGE):
                 continue
             matches.append(examined - 1)
-        tally.total, tally.groups = len(matches), Counter(groups)
+        tally.total = len(matches)
+        tally.buckets = Counter(buckets)
         return PageResult(matches if limit else [], tally.message(), examined, size * self._weight)
 
     def listed_in(self, _tally: bytes, /) -> int:
@@ -202,19 +219,20 @@ class Search:
         `counts` has the number of devices for the JSON of each value. Returns None if there is a doubt, which
         needs a device as its example.
         """
-        tally, selection = Tally(), self.selection
+        tally = Tally()
+        selection = self.selection
         for text, count in counts.items():
             value = patches.loads(text)
             verdicts = [each.judge(value) for each in selection.conditions]
             verdicts += [(value == each, CLEAR) for each in selection.labels.values()]
             if (False, CLEAR) in verdicts:
                 continue
-            group = (_group_text(value),) * len(self.by)
-            if "" in group or any(doubt for _, doubt in verdicts):
+            bucket = (_bucket_text(value),) * len(self.by)
+            if "" in bucket or any(doubt for _, doubt in verdicts):
                 return None
             tally.total += count
-            if group:
-                tally.groups[group] += count
+            if bucket:
+                tally.buckets[bucket] += count
         return tally.message()
 
     def _judge(

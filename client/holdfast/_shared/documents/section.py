@@ -89,7 +89,8 @@ def _stamped_from(first: int, tree: Tree, values: Json) -> Json:
     fields: Json = {}
     for name, each in tree.items():
         if type(each) is dict:
-            if inner := _stamped_from(first, each, values[name]):
+            inner = _stamped_from(first, each, values[name])
+            if inner:
                 fields[name] = inner
         elif each >= first:
             fields[name] = {} if values[name] == {} else values[name]
@@ -101,7 +102,12 @@ def _patched(before: Json, tree: Tree, patch: Json, index: int, replace: bool) -
 
     It visits only the fields that the patch names.
     """
-    values, stamps = ({}, {}) if replace else (before.copy(), tree.copy())
+    if replace:
+        values = {}
+        stamps = {}
+    else:
+        values = before.copy()
+        stamps = tree.copy()
     for name, given in patch.items():
         if given is None:
             values.pop(name, None)
@@ -109,13 +115,22 @@ def _patched(before: Json, tree: Tree, patch: Json, index: int, replace: bool) -
             continue
         each = tree.get(name)
         if type(given) is dict:
-            old, old_stamps = (before[name], each) if type(each) is dict else ({}, {})
+            if type(each) is dict:
+                old = before[name]
+                old_stamps = each
+            else:
+                old = {}
+                old_stamps = {}
             given, inner_stamps = _patched(old, old_stamps, given, index, replace)  # noqa: PLW2901 - merged
             if given:
-                values[name], stamps[name] = given, inner_stamps
+                values[name] = given
+                stamps[name] = inner_stamps
                 continue
         values[name] = given
-        stamps[name] = each if each is not None and is_identical(before[name], given) else index
+        if each is not None and is_identical(before[name], given):
+            stamps[name] = each
+        else:
+            stamps[name] = index
     return values, stamps
 
 
@@ -131,7 +146,8 @@ def _lost(before: Tree, after: Tree, above: Path = ()) -> list[Path]:
     """Returns the paths of the fields that `before` has and `after` no longer has, in order."""
     paths: list[Path] = []
     for name, old in before.items():
-        if (new := after.get(name)) is old:
+        new = after.get(name)
+        if new is old:
             continue
         if type(old) is dict:
             paths += _lost(old, new if type(new) is dict else {}, (*above, name))
@@ -154,23 +170,31 @@ class Section:
     removals: Sequence[Removal] = ()
 
     def __init__(self, name: str, stored: DeviceRecord.Section, created_ms: int) -> None:
-        self._name, self._stored, self._created_ms = name, stored, created_ms
+        self._name = name
+        self._stored = stored
+        self._created_ms = created_ms
         self.values: Json = {}
         self._tree: Tree = {}
         self._deleted: dict[Path, int] = {}
         self._revisions: list[int] = []
         self._times_ms: list[int] = []
-        if text := stored.json:
+        text = stored.json
+        if text:
             self._decode(text)
 
     def _decode(self, text: str) -> None:
-        stored, self.values = self._stored, patches.loads(text)
+        stored = self._stored
+        self.values = patches.loads(text)
         # Slicing is faster than iterating over protobuf's lists.
-        self._revisions, self._times_ms, used = stored.revisions[:], stored.times_ms[:], stored.stamps[:]
+        self._revisions = stored.revisions[:]
+        self._times_ms = stored.times_ms[:]
+        used = stored.stamps[:]
         if len(self._revisions) != len(self._times_ms) or (used and max(used) >= len(self._revisions)):
             raise ValueError("a stamp is missing")
-        self._tree = _tree(self.values, indexes := iter(used))
-        if deleted := stored.deleted:
+        indexes = iter(used)
+        self._tree = _tree(self.values, indexes)
+        deleted = stored.deleted
+        if deleted:
             self._deleted = {tuple(path): next(indexes) for path in patches.loads(deleted)}
 
     @property
@@ -212,7 +236,10 @@ class Section:
         first = bisect_right(self._revisions, revision)
         patch = _stamped_from(first, self._tree, self.values)
         for path, index in self._deleted.items():
-            if index >= first and (gone := self._missing_part(path)):
+            if index < first:
+                continue
+            gone = self._missing_part(path)
+            if gone:
                 patches.put(patch, gone, None)
         return patch
 
@@ -293,8 +320,10 @@ class Section:
             self.removals = [self._removal(path) for path in lost if patches.at(values, path) is None]
         self._revisions.append(PENDING)
         self._times_ms.append(now_ms - self._created_ms)
-        self.values, self._tree = values, tree
-        if trail := self._stored.trail[:]:
+        self.values = values
+        self._tree = tree
+        trail = self._stored.trail[:]
+        if trail:
             trail[0] = last - trail[0]
         self._store(used, [last, *trail][: TRAIL_MAX[self._name]])
         return True
@@ -323,7 +352,9 @@ class Section:
 
         `used` holds the stamp index of each field, and `steps` the trail in its stored form.
         """
-        stored, revisions, times_ms = self._stored, self._revisions, self._times_ms
+        stored = self._stored
+        revisions = self._revisions
+        times_ms = self._times_ms
         stored.trail[:] = steps
         if self._deleted:
             self._forget_deletions()
@@ -333,8 +364,10 @@ class Section:
         if len(kept) < len(revisions):
             order = sorted(kept)
             used = list(map(dict(zip(order, count(), strict=False)).__getitem__, used))
-            revisions, times_ms = [revisions[at] for at in order], [times_ms[at] for at in order]
-        stored.stamps[:], stored.times_ms[:] = used, times_ms
+            revisions = [revisions[at] for at in order]
+            times_ms = [times_ms[at] for at in order]
+        stored.stamps[:] = used
+        stored.times_ms[:] = times_ms
         stored.revisions[:] = [revision % PENDING for revision in revisions]
 
     def _forget_deletions(self) -> None:
@@ -352,6 +385,7 @@ class Section:
         """Returns the revision of the newest deletion that does not fit in `DELETED_BYTES_MAX`, or 0."""
         bytes_left = DELETED_BYTES_MAX
         for path, index in reversed(self._deleted.items()):
-            if (bytes_left := bytes_left - len(patches.dumps(path).encode())) < 0:
+            bytes_left = bytes_left - len(patches.dumps(path).encode())
+            if bytes_left < 0:
                 return self._revisions[index]
         return 0

@@ -39,7 +39,9 @@ def texts_of(given: object, name: str) -> list[str]:
     """Validates an argument that is one string or several, and returns it as a list."""
     if isinstance(given, bytes | Mapping) or not isinstance(given, Iterable):
         raise wrong_type(name, "a str or a list of them", given)
-    return [text(each, name) for each in ([given] if isinstance(given, str) else given)]
+    if isinstance(given, str):
+        return [text(given, name)]
+    return [text(each, name) for each in given]
 
 
 def selection_of(
@@ -71,7 +73,10 @@ def selection_of(
     if deleted_rows not in (None, "include", "only"):
         raise invalid("deleted_rows", f'must be "include", "only" or None, not {deleted_rows!r:.80}')
     if deleted_rows:
-        message.deleted_rows = WITH_DELETED_ROWS if deleted_rows == "include" else ONLY_DELETED_ROWS
+        if deleted_rows == "include":
+            message.deleted_rows = WITH_DELETED_ROWS
+        else:
+            message.deleted_rows = ONLY_DELETED_ROWS
     Selection(message, run=0)
     return message
 
@@ -83,20 +88,26 @@ def reader_of(path: patches.Path, run: int = 0) -> Callable[[DeviceRecord], Any]
     escaped. A quoted name after `{` or `,` is therefore a field name, and it is at the top level if no inner
     object precedes it.
     """
-    root, names, inner = path[0], path[1:], path[2:]
+    root = path[0]
+    names = path[1:]
+    inner = path[2:]
     if root == "delta":
         return lambda record: value_at(marks.delta(record), names)
     if root == connections.ROOT:
         return lambda record: connections.fields_of(record, run).get(names[0])
-    label, is_plain = patches.dumps(names[0]) + ":", names[0][:1].isalnum()
+    label = patches.dumps(names[0]) + ":"
+    is_plain = names[0][:1].isalnum()
 
     def read(record: DeviceRecord) -> Any:
         stored = getattr(record, root).json
-        if (at := stored.find(label)) < 0:
+        at = stored.find(label)
+        if at < 0:
             return None
         if is_plain and stored[at - 1] in "{," and stored.rfind("{", 0, at) == 0:
             value = _scan_value(stored, at + len(label))[0]
-            return value_at(value, inner) if inner else value
+            if not inner:
+                return value
+            return value_at(value, inner)
         return value_at(patches.loads(stored), names)
 
     return read
@@ -147,18 +158,23 @@ class Selection:
 
     def __init__(self, message: pb.DeviceSelection, run: int | None = None) -> None:
         """Validates the selection, or raises INVALID. `run` is `DeviceSearch.run`, or None for a rollout."""
-        if (size := len(message.prefix.encode())) > DEVICE_BYTES_MAX:
+        size = len(message.prefix.encode())
+        if size > DEVICE_BYTES_MAX:
             raise invalid("prefix", f"has {size} bytes, at most {DEVICE_BYTES_MAX} are allowed")
-        if (count := len(message.where)) > CONDITIONS_MAX:
+        count = len(message.where)
+        if count > CONDITIONS_MAX:
             raise invalid("where", f"has {count} conditions, at most {CONDITIONS_MAX} are allowed")
         patches.check_count(len(message.labels), "labels")
-        if (size := message.ByteSize()) > BYTES_MAX:
+        size = message.ByteSize()
+        if size > BYTES_MAX:
             raise invalid("labels", f"make a selection of {size} bytes, at most {BYTES_MAX} are allowed")
         _check_deleted_rows(message.deleted_rows, is_rollout=run is None)
         self.takes_live = message.deleted_rows != ONLY_DELETED_ROWS
         self.takes_deleted = message.deleted_rows in (WITH_DELETED_ROWS, ONLY_DELETED_ROWS)
-        self._prefix, self.labels = message.prefix, dict(message.labels)
-        self._differs, self._silent_ms = message.differs, message.silent_ms
+        self._prefix = message.prefix
+        self.labels = dict(message.labels)
+        self._differs = message.differs
+        self._silent_ms = message.silent_ms
         self.needs_groups = message.default_problems
         parsed = [condition_of(each) for each in dict.fromkeys(message.where)]
         self.conditions = [each for each in parsed if isinstance(each, Condition)]
@@ -200,7 +216,8 @@ class Selection:
             return False, []
         if self.labels and not self.labels.items() <= patches.loads(record.labels.json or "{}").items():
             return False, []
-        is_match, doubts = True, []
+        is_match = True
+        doubts = []
         for about, judge in self._judges:
             (holds, doubt), value = judge(record)
             if doubt:

@@ -76,7 +76,9 @@ class Composition(NamedTuple):
     def withheld(self, group: str) -> str:
         """Returns why some values of a group do not fit, or "" if all do."""
         problem = self.problems.get(group, "")
-        return "" if problem == _UNKNOWN else problem
+        if problem == _UNKNOWN:
+            return ""
+        return problem
 
 
 class Settings:
@@ -90,9 +92,11 @@ class Settings:
     """
 
     def __init__(self, document: Document, conditions: Conditions) -> None:
-        self._document, self._conditions = document, conditions
+        self._document = document
+        self._conditions = conditions
         self._has_row = self._has_imported_notes = False
-        self._labels_before, self._was_deleted = document.record.labels.json, document.record.row_deleted
+        self._labels_before = document.record.labels.json
+        self._was_deleted = document.record.row_deleted
         self.has_room = conditions.has_room
         self._rules: dict[str, list[GroupRule]] = {}  # by the device's labels
         self.lost: dict[Path, Any] = {}
@@ -133,18 +137,22 @@ class Settings:
         document = self._document
         if not document.groups.live or self._is_deleted() or self._awaits_row():
             return []
-        if (labels := document.record.labels.json) not in self._rules:
+        labels = document.record.labels.json
+        if labels not in self._rules:
             self._rules[labels] = document.groups.of_device(document.device, document.values("labels"))
         return self._rules[labels]
 
     def _is_deleted(self) -> bool:
         """The stored settings say nothing about a row that is just replacing them."""
         record = self._document.record
-        return record.row_deleted if self._has_row else rows.is_deleted(record)
+        if self._has_row:
+            return record.row_deleted
+        return rows.is_deleted(record)
 
     def _awaits_row(self) -> bool:
         """A default must not replace the value that a device runs from a row that has yet to be copied."""
-        table, document = self._conditions.rules.table, self._document
+        table = self._conditions.rules.table
+        document = self._document
         is_followed = table is not None and document.device.startswith(table.prefix)
         if not is_followed or self._has_row:
             return False
@@ -170,7 +178,9 @@ class Settings:
     def noted_problem(self, group: str) -> str:
         """Returns what `Composition.problems` had for a group at the last write, or "" if nothing."""
         problem = self.notes.problems.get(group, "")
-        return problem if problem == _UNKNOWN or problem.startswith(WITHHELD) else ""
+        if problem == _UNKNOWN or problem.startswith(WITHHELD):
+            return problem
+        return ""
 
     # ---- what a write says about own values ----
 
@@ -184,7 +194,8 @@ class Settings:
 
         That is a former one, or one that a full namespace has sent without storing it.
         """
-        record, before = self._document.record, self.before
+        record = self._document.record
+        before = self.before
         new = {at: it for at, it in given.items() if it is not None}
         new = {at: it for at, it in new.items() if not patches.agrees(patches.at(before, at), it)}
         echoes = {at for at, it in new.items() if former_defaults.has(record, at, it)}
@@ -215,7 +226,8 @@ class Settings:
         for rule in rules:
             paths += rule.defaults
             for change in rule.candidates:
-                paths += rule.fields_of(change) if change.state is State.TRYING else ()
+                if change.state is State.TRYING:
+                    paths += rule.fields_of(change)
         return paths
 
     def _unset(self, paths: list[Path], but: Collection[Path]) -> None:
@@ -237,7 +249,8 @@ class Settings:
 
     def take_row(self, row: Json) -> None:
         """Records that a row replaces the own values. Set `row_deleted` first."""
-        self._has_row, self.notes.unset = True, []
+        self._has_row = True
+        self.notes.unset = []
         if self._document.record.row_deleted or not self._takes_fallbacks():
             end_fallbacks(self.notes, lambda _path: True)
         elif self.notes.fallbacks:
@@ -246,7 +259,9 @@ class Settings:
 
     def take_notes(self, desired: Json, notes: Inheritance) -> None:
         """Continues from the settings and the notes of another document, as an import has them."""
-        self.before, self.notes, self._has_imported_notes = desired, notes, True
+        self.before = desired
+        self.notes = notes
+        self._has_imported_notes = True
 
     def add_mark(self, mark: Mark) -> None:
         """Adds a rollout's mark. A field that an evicted mark had deleted stays without a default."""
@@ -278,23 +293,30 @@ class Settings:
             fallbacks: The values in `own` that an undo is just restoring from a report.
             makes_way: Whether to withhold even the defaults that the device has, so that `own` fits.
         """
-        document, notes = self._document, self.notes
+        document = self._document
+        notes = self.notes
         if not document.groups.is_adopted or (self.are_all_own and not document.record.marks):
             return Composition(Composed(own, {}), {}, {})
         unsent: Collection[Path] = ()
         restored = dict(fallbacks or {})
         if document.record.marks:
-            held = layers.ordinary_paths(document) if held is None else held
-            candidates = trials.candidates(document) if candidates is None else candidates
-            restored, unsent = marks.restored_fallbacks(document.record) | restored, trials.unsent(document)
+            if held is None:
+                held = layers.ordinary_paths(document)
+            if candidates is None:
+                candidates = trials.candidates(document)
+            restored = marks.restored_fallbacks(document.record) | restored
+            unsent = trials.unsent(document)
         restored = {at: it for at, it in restored.items() if patches.is_identical(patches.at(own, at), it)}
         # Where nothing is offered, a fallback has to stay among the own values.
         closed = PathSet([*notes.unset, *(held or ())])
         restored = {at: it for at, it in restored.items() if not closed.overlaps(at)}
-        own = composing.without(own, restored) if restored else own
+        if restored:
+            own = composing.without(own, restored)
         offers = composing.offers_of_groups(self.rules(), candidates or {}, notes.winners)
-        offers += (unknown := self._offers_of_unknown())
-        if known := notes.fallbacks | restored:
+        unknown = self._offers_of_unknown()
+        offers += unknown
+        known = notes.fallbacks | restored
+        if known:
             offers.append(composing.offer_of_fallbacks({at: known[at] for at in known if at not in unsent}))
         fitting = Fitting(self.before, self._conditions.schema, self.has_room)
         composed, withheld = fitting.fitted(own, offers, closed)
@@ -309,8 +331,12 @@ class Settings:
 
         A member of a new group of that name keeps them until a change stands, except in its own trial.
         """
-        document, inherited, offers = self._document, self.notes.inherited, list[Offer]()
-        for group in () if self._is_deleted() else dict.fromkeys(inherited.values()):
+        document = self._document
+        inherited = self.notes.inherited
+        offers = list[Offer]()
+        if self._is_deleted():
+            return offers
+        for group in dict.fromkeys(inherited.values()):
             rule = document.groups.by_name.get(group)
             if group != FALLBACK and (rule is None or self._awaits_values(rule)):
                 own_trials = (mark for mark in document.record.marks[:] if rule and mark.group == group)
@@ -375,7 +401,9 @@ class Settings:
 
     def _note(self, composition: Composition, unsent: Collection[Path]) -> None:
         """Stores the notes and the trial records for new settings. `unsent` is from `trials.unsent`."""
-        document, rules, (desired, sources) = self._document, self.rules(), composition.composed
+        document = self._document
+        rules = self.rules()
+        desired, sources = composition.composed
         if document.record.marks:
             trials.follow(document, rules, self.before, composition.composed)
         inherited = {path: group for path, (group, _) in sources.items()}
@@ -397,7 +425,8 @@ class Settings:
         notes.problems = {it: _OLD_WINNER for at, it in notes.winners.items() if inherited.get(at) == it}
         notes.problems |= old_marks.still_aborted(self.notes.problems, composition.composed)
         notes.problems |= {group: why for group, why in composition.problems.items() if group != FALLBACK}
-        has_new_rules = (digest := digest_of(rules)) != document.record.inheritance.digest
+        digest = digest_of(rules)
+        has_new_rules = digest != document.record.inheritance.digest
         has_new_notes = notes.store(document.record, digest)
         document.must_be_stored |= has_new_notes
         document.has_recomposed |= has_new_notes or has_new_rules
@@ -411,7 +440,8 @@ class Settings:
 
         An object does not, since these settings were composed without the defaults inside it.
         """
-        document, unset = self._document, self.notes.unset
+        document = self._document
+        unset = self.notes.unset
         if not unset:
             return unset
         passing = PathSet([*layers.ordinary_paths(document), *marks.restored_fallbacks(document.record)])
@@ -440,4 +470,6 @@ class Settings:
         if document.is_in_mirror or self.are_current:
             return None
         desired = self.compose(self.own).desired
-        return desired if patches.difference(self.before, desired) else None
+        if not patches.difference(self.before, desired):
+            return None
+        return desired

@@ -19,7 +19,8 @@ def copy_sources(document: Marked, to: pb.DeviceDocument) -> None:
     """Describes the stored settings, which the latest change of a group may not have reached yet."""
     document = old_marks.readable(document)
     record = document.record
-    notes, desired = Inheritance.of(record), marks.values_of(record.desired)
+    notes = Inheritance.of(record)
+    desired = marks.values_of(record.desired)
     offered = _offered(document, notes)
     rollouts = {path: mark.name for path, mark in marks.holders(record).items() if not mark.group}
     taken = PathSet([*patches.fields(composing.without(desired, notes.inherited)), *notes.unset, *rollouts])
@@ -44,7 +45,9 @@ def copy_sources(document: Marked, to: pb.DeviceDocument) -> None:
         if default.change is not None:
             rollouts[path] = default.change.rollout
     for path, (group, default) in offered.items():
-        problem = "" if taken.overlaps(path) else notes.problems.get(group, _NOT_YET)
+        problem = ""
+        if not taken.overlaps(path):
+            problem = notes.problems.get(group, _NOT_YET)
         to.defaults.append(_message(path, group, default, problem, applies=False))
     to.rollouts.update({patches.pointer(path): name for path, name in rollouts.items()})
     to.unset.extend(map(patches.pointer, notes.unset))

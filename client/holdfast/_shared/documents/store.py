@@ -133,12 +133,15 @@ async def read_document(store: Store, device: str) -> Document:
 async def read_bridge_run(store: Store) -> int:
     """Returns the run id of the current MQTT bridge, or 0 if there is none or the read may be stale."""
     value, _ = await store.read(BRIDGE_KEY)
-    return 0 if store.age_ms else connections.run_in(value, store.home.number)
+    if store.age_ms:
+        return 0
+    return connections.run_in(value, store.home.number)
 
 
 async def shown(store: Store, document: Document, *, with_fields: bool) -> DeviceDocument:
     """Returns the document as a message, including the state of its connection."""
-    message, record = document.message(with_fields=with_fields), document.record
+    message = document.message(with_fields=with_fields)
+    record = document.record
     if record.HasField("connection"):
         run = record.connection.run and await store.bridge_run()
         message.connection.CopyFrom(DeviceConnection(**connections.fields_of(record, run)))
@@ -148,7 +151,9 @@ async def shown(store: Store, document: Document, *, with_fields: bool) -> Devic
 async def stored_schema(store: Store) -> str | None:
     """Returns the text at `SCHEMA_KEY`, or None if the key is missing."""
     value, revision = await store.read(SCHEMA_KEY)
-    return schema_in(value) if revision else None
+    if not revision:
+        return None
+    return schema_in(value)
 
 
 def schema_in(value: bytes) -> str:
@@ -156,7 +161,7 @@ def schema_in(value: bytes) -> str:
     return value[: patches.BYTES_MAX + 1].decode(errors="replace")
 
 
-async def has_mark(store: Store) -> bool:
+async def has_bridge_flag(store: Store) -> bool:
     """Returns whether the key exists by which an MQTT bridge asks for versions to be kept."""
     return bool((await store.read(DELETED_PREFIX))[1])
 
@@ -178,7 +183,8 @@ async def saved_version(store: Store, device: str) -> int:
 
 async def adopt_version(key: bytes, value: bytes, send: Callable[[cache.Operation], Awaitable[Any]]) -> None:
     """Gives a device's shard the version that `save_version` has written. Other keys are ignored."""
-    device, version = key.removeprefix(DELETED_PREFIX), version_in(value)
+    device = key.removeprefix(DELETED_PREFIX)
+    version = version_in(value)
     if not version or device in (key, b"") or device.startswith(b"\xff"):
         return
     with suppress(ConditionFailedError):  # the device has a document again
@@ -187,5 +193,9 @@ async def adopt_version(key: bytes, value: bytes, send: Callable[[cache.Operatio
 
 def version_in(value: bytes) -> int:
     """Returns the version in a value that `save_version` has written, or 0 for any other value."""
-    version = int(value) if value.isdigit() and len(value) <= len(str(VERSION_MAX)) else 0
-    return version if version <= VERSION_MAX else 0
+    version = 0
+    if value.isdigit() and len(value) <= len(str(VERSION_MAX)):
+        version = int(value)
+    if version <= VERSION_MAX:
+        return version
+    return 0

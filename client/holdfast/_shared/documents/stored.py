@@ -35,13 +35,16 @@ class StoredDocument:
         `home` is where the value was read. If it is None, the document is assumed not to be a copy, and its
         points are meaningless.
         """
-        self.device, self.key_revision, self._home = device, key_revision, home
+        self.device = device
+        self.key_revision = key_revision
+        self._home = home
         try:
             self._data = unpacked(value)
             self.record = record = parsed(self._data)
         except DecodeError, zlib.error:
             raise self.foreign() from None
-        self.version, self._created_ms = record.version, record.created_ms
+        self.version = record.version
+        self._created_ms = record.created_ms
         self._unsealed_until = record.unsealed_until
         self._is_withheld = False
         if key_revision and not (self._created_ms and value.startswith(PREFIXES)):
@@ -56,7 +59,9 @@ class StoredDocument:
 
     @property
     def heard_ms(self) -> int:
-        return self._created_ms + self.record.heard_ms if self.record.HasField("heard_ms") else 0
+        if not self.record.HasField("heard_ms"):
+            return 0
+        return self._created_ms + self.record.heard_ms
 
     def settings_point(self) -> str | None:
         """Returns the point of a device that has all of `desired`, or None if that is unknown.
@@ -65,14 +70,19 @@ class StoredDocument:
         """
         stored = self.record.desired
         revision = self.revision_of("desired", stored)
-        if tag := preface.tag_in(self._data):
+        tag = preface.tag_in(self._data)
+        if tag:
             return (b"%x.%b" % (revision, tag)).decode()
-        return self._point_at("desired", revision) if stored.json else None
+        if not stored.json:
+            return None
+        return self._point_at("desired", revision)
 
     def copy_desired(self, to: pb.DeviceDocument) -> str:
         """Copies the fields of VIEW_DESIRED into `to`, and returns the stored JSON of `desired`."""
         record = self.record
-        to.device, to.version, to.created_ms = self.device, self.version, self._created_ms
+        to.device = self.device
+        to.version = self.version
+        to.created_ms = self._created_ms
         if record.HasField("row_version"):
             to.row_version = record.row_version
         to.desired.partial = record.is_partial or not record.desired.json
@@ -84,7 +94,8 @@ class StoredDocument:
         desired = self.copy_desired(to)
         reported = self._copy_section("reported", record.reported, to.reported)
         self._copy_section("labels", record.labels, to.labels)
-        to.heard_ms, to.hidden_versions = self.heard_ms, record.hidden_versions
+        to.heard_ms = self.heard_ms
+        to.hidden_versions = record.hidden_versions
         if record.HasField("row_deleted"):
             to.row_deleted = record.row_deleted
         try:
@@ -93,16 +104,22 @@ class StoredDocument:
             raise self.foreign() from None
 
     def _copy_section(self, name: str, stored: DeviceRecord.Section, to: pb.DeviceSection) -> str:
-        revision, text = 0, stored.json
+        revision = 0
+        text = stored.json
         if text:
             to.revision = revision = self.revision_of(name, stored)
-        to.json, to.point = text or "{}", self._point_at(name, revision)
+        to.json = text or "{}"
+        to.point = self._point_at(name, revision)
         return text
 
     def revision_of(self, _name: str, stored: DeviceRecord.Section, /) -> int:
-        if not (revisions := stored.revisions):
+        revisions = stored.revisions
+        if not revisions:
             return 0
-        return last if 0 < (last := revisions[-1]) < self.key_revision else self.key_revision
+        last = revisions[-1]
+        if 0 < last < self.key_revision:
+            return last
+        return self.key_revision
 
     def _point_at(self, name: str, revision: int) -> str:
         """Returns the resume point for a revision of the named section.

@@ -36,7 +36,9 @@ def changes_since(document: Document, section: str, since: str) -> dict[str, Any
     If the section's content is unknown, it reports no changes, so that the caller keeps its own copy.
     """
     if document.is_unknown(section):
-        return {"point": since} if since else {"point": NO_POINT, "patch": "{}"}
+        if since:
+            return {"point": since}
+        return {"point": NO_POINT, "patch": "{}"}
     return document.changes(section, since)
 
 
@@ -61,8 +63,12 @@ class Sync(Patching):
 
     def __init__(self, request: pb.DevicesSyncRequest) -> None:
         text = request.reported
-        self.request, self.texts, self.since = request, {"reported": text}, request.since
-        self.content = f"{self.texts} {request.replace} None" if text and request.request_id else ""
+        self.request = request
+        self.texts = {"reported": text}
+        self.since = request.since
+        self.content = ""
+        if text and request.request_id:
+            self.content = f"{self.texts} {request.replace} None"
         self._report = patches.patch_of(text, "reported") if text else None
         self.counts_once = bool(text)
 
@@ -85,7 +91,8 @@ class Sync(Patching):
         return has_changed
 
     def hear(self, document: Document, delayed_ms: int) -> bool:
-        record, request = document.record, self.request
+        record = document.record
+        request = self.request
         must_write = False
         if self._report is not None:
             must_write |= copied_reports.verify(record, self._report, replace=request.replace)
@@ -132,7 +139,8 @@ class Fetch(Write):
         request = self.request
         needs_run = request.unasked if request.fetch else views.needs_bridge_run(document, request.view)
         self._run = attempt.inputs.bridge_run() if needs_run else 0
-        self._home, self._unstored = attempt.inputs.store.home, None
+        self._home = attempt.inputs.store.home
+        self._unstored = None
         is_sent = request.fetch and document.key_revision
         if not attempt.may_write:
             self._unstored = unstored_settings(document, attempt) if is_sent else None
@@ -140,8 +148,11 @@ class Fetch(Write):
         if is_sent:
             Settings(document, attempt.conditions).refresh()
         must_write = record_read(document, request, self._run) or document.must_be_stored
-        return Effect.OPTIONAL if must_write else Effect.NONE
+        if must_write:
+            return Effect.OPTIONAL
+        return Effect.NONE
 
     def response(self, draft: Draft) -> pb.DevicesGetResponse:
         document = _as_sent(draft, self._home, self._unstored)
-        return views.response(document, self.request.view, None if self.request.fetch else self._run)
+        run = None if self.request.fetch else self._run
+        return views.response(document, self.request.view, run)

@@ -17,8 +17,13 @@ from holdfast._shared.documents.patches import Json, Path
 
 def _open_trials(document: Marked) -> Iterator[tuple[Mark, GroupRule, GroupChange]]:
     for mark in document.record.marks[:]:
-        rule = document.groups.by_change.get(mark.id) if mark.group and not mark.withdrawn else None
-        if rule is not None and (change := rule.find(mark.id)) is not None:
+        if not mark.group or mark.withdrawn:
+            continue
+        rule = document.groups.by_change.get(mark.id)
+        if rule is None:
+            continue
+        change = rule.find(mark.id)
+        if change is not None:
             yield mark, rule, change
 
 
@@ -68,7 +73,8 @@ def _comes_from(change: GroupChange, composed: Composed, path: Path) -> bool:
 def withdraw(document: Marked, mark: Mark, before: Json, after: Json) -> None:
     """Withdraws a trial record, in a write that changes the settings from `before` to `after`."""
     given = {path: patches.at(before, path) for path in marks.paths_of(mark)}
-    held, changed = layers.held_paths(document, mark), []
+    held = layers.held_paths(document, mark)
+    changed = []
     for path in held:
         value = patches.at(after, path)
         if not patches.is_identical(value, given[path]) and not (mark.unchanged and value is None):
@@ -78,7 +84,8 @@ def withdraw(document: Marked, mark: Mark, before: Json, after: Json) -> None:
 
 def _drop_forgotten(document: Marked) -> None:
     """Removes the trial records of the changes that their groups no longer keep."""
-    groups, every = document.groups, document.record.marks
+    groups = document.groups
+    every = document.record.marks
     for mark in every[:]:
         if mark.group in groups.by_name and mark.id not in groups.by_change:
             every.remove(mark)

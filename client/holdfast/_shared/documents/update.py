@@ -35,11 +35,16 @@ class Update(Patching):
         self._rewinds = row.rewinds if row and row.HasField("rewinds") else None
         if request.reset_paths:
             _refuse_others(request, _NOT_WITH_RESET, "a reset")
-        desired = "{}" if request.reset_paths else (row and row.desired) or request.desired
-        self.texts, given = {}, {}
+        desired = (row and row.desired) or request.desired
+        if request.reset_paths:
+            desired = "{}"
+        self.texts = {}
+        given = {}
         for name in SECTIONS:
-            if text := desired if name == "desired" else getattr(request, name):
-                self.texts[name], given[name] = text, patches.patch_of(text, name)
+            text = desired if name == "desired" else getattr(request, name)
+            if text:
+                self.texts[name] = text
+                given[name] = patches.patch_of(text, name)
         self._edit = Edit(given, request)
         self._report = given.get("reported")
         self._is_report_copied = request.unheard and not request.from_device
@@ -55,16 +60,22 @@ class Update(Patching):
             text += f" {request.resend} {request.replace_paths[:]}"
         if request.reset_paths or request.row.live:
             text += f" {request.reset_paths[:]} {request.row.live}"
-        return text if self._row is None else f"{text} {self._row.version}"
+        if self._row is None:
+            return text
+        return f"{text} {self._row.version}"
 
     def apply(self, document: Document, attempt: Attempt) -> Effect:
         self._attempt = attempt
         return super().apply(document, attempt)
 
     def change(self, document: Document, attempt: Attempt) -> bool:
-        request, row, is_initial, inputs = self.request, self._row, False, attempt.inputs
+        request = self.request
+        row = self._row
+        is_initial = False
+        inputs = attempt.inputs
         edit = self._permitted_edit(document, attempt)
-        rules, self._has_changed = inputs.schema() if "desired" in edit.sections else "", False
+        rules = inputs.schema() if "desired" in edit.sections else ""
+        self._has_changed = False
         if self._is_conditional:
             check_revision(document, [*self.texts], expected_revision(request))
             check_version(document, request)
@@ -78,7 +89,8 @@ class Update(Patching):
         elif request.with_documents:
             response.previous.CopyFrom(document.message(with_fields=True))
         if row is not None and rows.is_superseded(document.record.row_version, row.version, self._rewinds):
-            response.superseded, response.row_version = True, document.record.row_version
+            response.superseded = True
+            response.row_version = document.record.row_version
             return False
         settings = Settings(document, attempt.conditions)
         self._apply_edit(edit, document, settings)
@@ -109,16 +121,16 @@ class Update(Patching):
 
     def _permitted_edit(self, document: Document, attempt: Attempt) -> Edit:
         """Firmware that acknowledges through `desired` must succeed, although a table owns that section."""
-        inputs, edit = attempt.inputs, self._edit
+        inputs = attempt.inputs
+        edit = self._edit
         table = inputs.rules.table
         if table is not None and self.request.from_device:
             if not edit.only_acknowledges(Settings(document, attempt.conditions)):
                 why = "a table decides the settings, so a device cannot choose one: report the value instead"
                 raise invalid("from_device", why)
             edit = edit.without_settings()
-        ownership.check_write(
-            inputs.store.namespace, table, edit.sections, self._row.job_id if self._row else ""
-        )
+        job_id = self._row.job_id if self._row else ""
+        ownership.check_write(inputs.store.namespace, table, edit.sections, job_id)
         return edit
 
     def hear(self, document: Document, delayed_ms: int) -> bool:
@@ -131,27 +143,37 @@ class Update(Patching):
         return must_write
 
     def describe(self, receipt: DeviceRecord.Receipt, document: Document) -> None:
-        receipt.version, receipt.outcome = document.version, int(self._response.superseded)
+        receipt.version = document.version
+        receipt.outcome = int(self._response.superseded)
 
     def answer(self, draft: Draft) -> pb.DevicesUpdateResponse:
         """Its revision is encoded like that of a receipt. Encode it before `response` changes that."""
-        answer, document = self._response, draft.document
+        answer = self._response
+        document = draft.document
         if answer.ByteSize() > ANSWER_BYTES_MAX:
             answer = pb.DevicesUpdateResponse(
                 created=answer.created, superseded=answer.superseded, repeated=True
             )
         answer.version = document.version
-        answer.revision = 0 if self._has_changed else document.revision(*self.texts) + 1
+        answer.revision = 0
+        if not self._has_changed:
+            answer.revision = document.revision(*self.texts) + 1
         return answer
 
     def _repeated(self, earlier: DeviceRecord.Receipt, document: Document) -> pb.DevicesUpdateResponse:
         response = pb.DevicesUpdateResponse(repeated=True)
-        if (answer := self._attempt.answer) is not None:
+        answer = self._attempt.answer
+        if answer is not None:
             response.CopyFrom(answer)
-            response.revision = answer.revision - 1 if answer.revision else self._attempt.recorded or 0
+            if answer.revision:
+                response.revision = answer.revision - 1
+            else:
+                response.revision = self._attempt.recorded or 0
             return response
-        response.revision, response.created = earlier.answer - 1, earlier.created
-        response.version, response.superseded = version_after(earlier, document), bool(earlier.outcome)
+        response.revision = earlier.answer - 1
+        response.created = earlier.created
+        response.version = version_after(earlier, document)
+        response.superseded = bool(earlier.outcome)
         if self._row is not None and response.version and not earlier.version:  # nothing has changed since
             response.superseded = rows.is_superseded(document.record.row_version, self._row.version)
         return response
@@ -160,7 +182,10 @@ class Update(Patching):
         document = draft.document
         if self.earlier is None:
             response = self._response
-            response.revision = document.key_revision if self._has_changed else document.revision(*self.texts)
+            if self._has_changed:
+                response.revision = document.key_revision
+            else:
+                response.revision = document.revision(*self.texts)
             response.version = document.version
         else:
             response = self._repeated(self.earlier, document)

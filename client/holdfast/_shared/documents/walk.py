@@ -47,9 +47,9 @@ async def visit_all(ranges: Sequence[KeyRange], visit: Callable[[KeyRange], Awai
             await visit(places)
 
     try:
-        async with asyncio.TaskGroup() as group:
+        async with asyncio.TaskGroup() as tasks:
             for _ in ranges[:SHARDS_AT_ONCE]:
-                group.create_task(visit_some())
+                tasks.create_task(visit_some())
     except ExceptionGroup as failures:
         raise failures.exceptions[0] from None
 
@@ -81,7 +81,10 @@ class Walk:
         self, store: Store, query: DeviceSearch, examiner: Examiner, places: KeyRange, keys: int
     ) -> None:
         """`keys` is the most documents that one scan examines. `query` may change between two parts."""
-        self._store, self._query, self._examiner, self._keys = store, query, examiner, keys
+        self._store = store
+        self._query = query
+        self._examiner = examiner
+        self._keys = keys
         self.place, self._until = places
         query.may_use_index = store.may_read_all
         self._is_at_shards = store.searches_at_shards
@@ -97,12 +100,14 @@ class Walk:
 
     async def next_part(self, limit: int) -> Part:
         """Returns the next part, with at most `limit` devices. With 0, matches are only counted."""
-        limit, part = min(limit, SCAN_KEYS), None
+        limit = min(limit, SCAN_KEYS)
+        part = None
         if self._ahead and self._ahead[0][0] == self.place:
             part = await self._ahead.popleft()[1]
         elif not self._ahead and self._is_at_shards and self.place in self._cuts:
             for start in self._cuts[self._cuts.index(self.place) + 1 :][: SHARDS_AT_ONCE - 1]:
                 self._ahead.append((start, asyncio.create_task(self._scan(start, limit))))
+        assert len(self._ahead) < SHARDS_AT_ONCE, "one more scan is of the present shard"
         if part is None or len(part.items) + self._examiner.listed_in(part.tally) > limit:
             part = await self._scan(self.place, limit)
         self.place = part.next
@@ -117,7 +122,8 @@ class Walk:
                 task.exception()  # nobody needs this part, so its error does not matter
 
     async def _scan(self, start: bytes, limit: int) -> Part:
-        store, query = self._store, self._query
+        store = self._store
+        query = self._query
         scan: Any = {"range": self._range(), "limit": min(self._keys, SCAN_KEYS), "from": start}
         if self._is_at_shards:
             query.limit = limit

@@ -30,7 +30,9 @@ def withdraw(
     """
     record = document.record
     has_it = not mark.withdrawn and (mark.unchanged or mark.HasField("fetched_ms"))
-    restored = changed if has_it or _may_run_another(record, mark, given) else []
+    restored: Sequence[Restored] = []
+    if has_it or _may_run_another(record, mark, given):
+        restored = changed
     kept = []
     for field in marks.fields_of(mark):
         if field.holder != Holder.ROLLOUT:
@@ -57,8 +59,8 @@ def withdraw(
 
 
 def _may_run_another(record: DeviceRecord, mark: Mark, given: Mapping[Path, Any]) -> bool:
-    """Returns whether another rollout's value was taken back while this rollout covered it."""
+    """Returns whether another rollout's value was taken back while this rollout overrode it."""
     own = PathSet(given)
     taken_back = (each for each in record.marks[:] if each.restored_ms)
-    covered = (path for each in taken_back for path in marks.paths_of(each, Holder.LATER_ROLLOUT))
-    return not mark.withdrawn and any(map(own.overlaps, covered))
+    overridden = (path for each in taken_back for path in marks.paths_of(each, Holder.LATER_ROLLOUT))
+    return not mark.withdrawn and any(map(own.overlaps, overridden))

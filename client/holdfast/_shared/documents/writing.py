@@ -108,8 +108,11 @@ class Draft(Struct):
 
     def stored(self) -> bytes:
         """Returns the key's value after the request. After a write, set `document.key_revision` first."""
-        if not isinstance(swap := self.change, Swap):
-            return self.found.value if swap is None else b""
+        swap = self.change
+        if not isinstance(swap, Swap):
+            if swap is not None:
+                return b""
+            return self.found.value
         return ending_with(swap.value, self.document.key_revision)
 
     def written(self, home: Home) -> Document:
@@ -133,7 +136,8 @@ class Write(ABC):
         takes_back: Whether its latest draft takes a rollout's change back. See growth.py.
     """
 
-    counts_once, needs_primary = False, True
+    counts_once = False
+    needs_primary = True
     sets_values = is_step = False
     takes_back = False
 

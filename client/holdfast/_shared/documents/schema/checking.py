@@ -71,8 +71,11 @@ def _reading_weight(pattern: str) -> int:
 
     The library parses a pattern before its size limit applies.
     """
-    folded = len(_WIDE_CLASS.findall(pattern)) if re.search(r"\(\?[a-zA-Z]*i", pattern) else 0
-    looked_up, plain = len(re.findall(r"\\[pPc]", pattern)), len(re.findall(r"\\[dDsSwW]|\.", pattern))
+    folded = 0
+    if re.search(r"\(\?[a-zA-Z]*i", pattern):
+        folded = len(_WIDE_CLASS.findall(pattern))
+    looked_up = len(re.findall(r"\\[pPc]", pattern))
+    plain = len(re.findall(r"\\[dDsSwW]|\.", pattern))
     return folded * MIB + (looked_up << 14) + (plain << 10) + (len(pattern) << 6)
 
 
@@ -82,14 +85,16 @@ def _measured(pattern: str, where: str) -> Generator[None, None, tuple[Any, int]
     The library does not report the size but accepts a limit, so this tries increasing limits. It yields
     before each long attempt.
     """
-    if (reading := _reading_weight(pattern)) > PATTERN_SIZES[-1]:
+    reading = _reading_weight(pattern)
+    if reading > PATTERN_SIZES[-1]:
         raise invalid(
             where,
             "would take too long to compile: use counts instead of repeating a class, and write both cases"
             " instead of (?i)",
         )
     for size in PATTERN_SIZES:
-        if (weight := size + reading) >= MIB:
+        weight = size + reading
+        if weight >= MIB:
             yield
         with suppress(ValueError):
             return _matcher(pattern, size), weight
@@ -131,7 +136,8 @@ class _Rules:
     """
 
     def __init__(self, text: str, *, is_new: bool = False) -> None:
-        self.is_ready, self.steps = False, 0
+        self.is_ready = False
+        self.steps = 0
         self.fault: HoldfastError | None = None
         self._measures: dict[str, tuple[Any, int]] = {}
         self._work = self._compile(text, is_new)
@@ -142,7 +148,8 @@ class _Rules:
         except StopIteration:
             self.is_ready = True
         except HoldfastError as error:
-            self.is_ready, self.fault = True, error
+            self.is_ready = True
+            self.fault = error
             self._measures.clear()
 
     async def finish(self, pause: Pause) -> None:
@@ -192,7 +199,8 @@ class _Rules:
         for location, pattern in patterns:
             if pattern not in self._measures:
                 self._measures[pattern] = yield from _measured(pattern, patches.where(location))
-            before, total = total, total + self._measures[pattern][1]
+            before = total
+            total = total + self._measures[pattern][1]
             if total > bytes_max:
                 message = f"with this one, the compiled patterns pass {bytes_max // MIB} MiB: {_SHORTEN}"
                 raise invalid(patches.where(location), message)
@@ -205,7 +213,8 @@ _stored: Final = lru_cache(maxsize=64)(_Rules)
 
 async def check_new(text: str, pause: Pause) -> None:
     """Validates a schema before it is stored, and raises INVALID if it is not acceptable."""
-    await (rules := _Rules(text, is_new=True)).finish(pause)
+    rules = _Rules(text, is_new=True)
+    await rules.finish(pause)
     if rules.fault:
         raise rules.fault
 
@@ -221,7 +230,8 @@ def check_loaded(text: str) -> None:
             rules.advance()
     if not rules.is_ready:
         raise error_of(Reason.BUSY, "the schema is being compiled", retry_after_ms=10)
-    if fault := rules.fault:
+    fault = rules.fault
+    if fault:
         raise invalid(fault.field, fault.message.removeprefix(f"{fault.field}: "))
 
 
@@ -245,7 +255,8 @@ def check(text: str, desired: patches.Json) -> None:
     rules = _stored(text)
     while not rules.is_ready:
         rules.advance()
-    if fault := rules.fault:
+    fault = rules.fault
+    if fault:
         raise invalid(fault.field, fault.message.removeprefix(f"{fault.field}: ") + _REPLACE)
     rules.steps, path = steps_for(rules.survey.root, desired)
     if rules.steps > STEPS_MAX:
@@ -273,7 +284,9 @@ def check_part(text: str, values: patches.Json) -> None:
     if rules.fault:
         return
     rules.steps, _ = steps_for(rules.survey.root, values, explaining=True)
-    for error in rules.validator.iter_errors(values) if rules.steps <= STEPS_MAX else ():
+    if rules.steps > STEPS_MAX:
+        return
+    for error in rules.validator.iter_errors(values):
         is_of_object = type(patches.at(values, tuple(map(str, error.instance_path)))) is dict
         is_final = not is_of_object or error.kind.name in _OF_ANY_OBJECT
         if is_final and _CONDITIONAL.isdisjoint(error.evaluation_path):
@@ -302,13 +315,14 @@ def _explained(section: str, value: Any, error: Any, suffix: str = "") -> Except
     alike = [first, *(each for each in others[:2] if each.instance_path == first.instance_path)]
     messages = dict.fromkeys(getattr(each, "message", str(each)) for each in alike)
     text = patches.printable(", or ".join(messages)).partition(". Adjust configuration")[0]
-    if unexpected := getattr(getattr(first, "kind", None), "unexpected", None):
+    unexpected = getattr(getattr(first, "kind", None), "unexpected", None)
+    if unexpected:
         text = patches.printable(f"{text.partition(' (')[0]} ({unexpected[0]!r} was unexpected)")
     if text.startswith("Unknown format"):
         text += " for this draft: write one such as date-time, email, hostname, ipv4 or uri, or a pattern"
-    return invalid(
-        patches.where(path), (f"{text[:60]}...{text[-100:]}" if len(text) > 170 else text) + suffix
-    )
+    if len(text) > 170:
+        text = f"{text[:60]}...{text[-100:]}"
+    return invalid(patches.where(path), text + suffix)
 
 
 def _path_of(error: Any, section: str, value: Any) -> list[object]:
@@ -319,10 +333,14 @@ def _path_of(error: Any, section: str, value: Any) -> list[object]:
             alike = [each for each in value if each.isdecimal() and each.lstrip("0") == str(step).lstrip("0")]
             name = alike[0] if len(alike) == 1 else str(step)
         path.append(name)
-        value = (
-            value.get(name) if isinstance(value, dict) else value[name] if isinstance(value, list) else None
-        )
+        if isinstance(value, dict):
+            value = value.get(name)
+        else:
+            value = value[name] if isinstance(value, list) else None
     kind: Any = getattr(error, "kind", None)
-    return path + (
-        getattr(kind, "unexpected", [])[:1] or ([kind.property] if hasattr(kind, "property") else [])
-    )
+    unexpected = getattr(kind, "unexpected", [])
+    if unexpected:
+        path.append(unexpected[0])
+    elif hasattr(kind, "property"):
+        path.append(kind.property)
+    return path

@@ -1,6 +1,6 @@
 """Estimates the cost of a JSON Schema validation in advance, because the library cannot be interrupted.
 
-`Survey` expands the references, and adds up what the keywords cost at each place of the settings.
+`Survey` expands the references, and adds up what the keywords cost at each path of the settings.
 `steps_for` totals that for one document. A step is about 10 ns, if everything takes its worst case.
 """
 
@@ -26,17 +26,18 @@ HUGE_NUMBERS_MAX: Final = 400
 The library searches the schema's lists for duplicates, and the hashes of such numbers collide.
 """
 STEPS_MAX: Final = 20_000_000
-_VISIT_STEPS, _ERROR_STEPS = 100, 500
-"""The cost of visiting a value in `steps_for`, and of the library's error for one anyOf choice."""
+_VISIT_STEPS = 100
+"""The cost of visiting a value in `steps_for`."""
+_ERROR_STEPS = 500
+"""The cost of the library's error for one anyOf choice."""
 _STEPS: Final = {"pattern": 300, "multipleOf": 200, "format": 100}
 """The cost of a keyword for each value. Keywords that are not listed cost 3 steps."""
 _CHARACTER_STEPS: Final = {"format": 20, "contentMediaType": 5, "contentEncoding": 1}
 _BYTE_STEPS: Final = {"pattern": 5, "uniqueItems": 10}
-_FRACTION_STEPS, _HUGE_STEPS = 100, 10_000
-"""The cost of comparing a double, and a number beyond 64 bits.
-
-Both are slow because the library compares numbers exactly.
-"""
+_FRACTION_STEPS = 100
+"""The cost of comparing a double, which is slow because the library compares numbers exactly."""
+_HUGE_STEPS = 10_000
+"""The cost of comparing a number beyond 64 bits, which is slow for the same reason."""
 _COMPARING: Final = (
     "enum",
     "const",
@@ -52,14 +53,16 @@ _ONCE: Final = ("properties", "additionalProperties", "items", "prefixItems", *D
 
 An `unevaluated` keyword only asks which members they cover.
 """
-_MEMBERS, _NAMES = 0, 1
-"""Wildcards for all values and for all names in an object or array."""
+_MEMBERS = 0
+"""The wildcard for all values in an object or array."""
+_NAMES = 1
+"""The wildcard for all names in an object."""
 
 _TOKEN: Final = re.compile(r"\\[pPux]\{[^}]*\}|\\.|\[(?:\\.|[^\]\\])*\]|\{[0-9, ]{1,20}\}|.", re.DOTALL)
 
 
 @dataclass(slots=True)
-class Place:
+class PathCost:
     """The cost, in steps, of validating the value at one path of the settings against the schema.
 
     Attributes:
@@ -69,7 +72,7 @@ class Place:
         numbers: How many numbers in the schema the value is compared with.
         unique: How often the value's items are compared with each other.
         choices: The number of keywords within anyOf and oneOf. An explanation has an error for each of them.
-        inner: The nested places, keyed by field name, `_MEMBERS` or `_NAMES`.
+        inner: The costs at the nested paths, keyed by field name, `_MEMBERS` or `_NAMES`.
     """
 
     each: int = 0
@@ -78,21 +81,21 @@ class Place:
     numbers: int = 0
     unique: int = 0
     choices: int = 0
-    inner: defaultdict[str | int, Place] = field(default_factory=lambda: defaultdict(Place))
+    inner: defaultdict[str | int, PathCost] = field(default_factory=lambda: defaultdict(PathCost))
 
 
 class _Use(NamedTuple):
     """The context in which a subschema is applied, which determines its cost.
 
     Attributes:
-        place: The place of the values that the part applies to.
+        at_path: The cost at the path of the values that the part applies to.
         level: How many schemas and references enclose the part.
         times: How often the part is applied to a value.
         is_choice: Whether the part is within anyOf or oneOf.
-        is_repeated: Whether an `unevaluated` keyword at this place applies the part again.
+        is_repeated: Whether an `unevaluated` keyword at this path applies the part again.
     """
 
-    place: Place
+    at_path: PathCost
     level: int = 0
     times: int = 1
     is_choice: bool = False
@@ -105,17 +108,18 @@ class Survey:
     The constructor raises INVALID if references leave the schema, are recursive, or expand too far.
 
     Attributes:
-        root: The place of the settings as a whole.
+        root: The cost for the settings as a whole.
         parts: Each distinct subschema with its location, keyed by its `id`.
         name_patterns: The patterns of patternProperties, repeated as often as the library compiles them.
     """
 
     def __init__(self, schema: Json) -> None:
-        self.root = Place()
+        self.root = PathCost()
         self.parts: dict[int, tuple[Location, Json]] = {}
         self.name_patterns: list[tuple[Location, str]] = []
-        self._schema, self._values = schema, 0
-        self._costs: dict[int, Place] = {}
+        self._schema = schema
+        self._values = 0
+        self._costs: dict[int, PathCost] = {}
         if _number_steps(patches.dumps(schema)).count(_HUGE_STEPS) > HUGE_NUMBERS_MAX:
             raise invalid("schema", f"has more than {HUGE_NUMBERS_MAX} numbers beyond 1e18 or below 1e-18")
         self._visit(schema, ("schema",), _Use(self.root))
@@ -131,8 +135,9 @@ class Survey:
                 f"expands to more than {EXPANDED_VALUES_MAX} values: its $ref recur or multiply, or its"
                 " `unevaluated` keywords are nested",
             )
-        use.place.each += use.times
-        use.place.choices += use.is_choice * (len(keywords) or 1)
+        use.at_path.each += use.times
+        if use.is_choice:
+            use.at_path.choices += len(keywords) or 1
         if keywords:
             self._add(keywords, location, use)
             self._descend(keywords, location, use)
@@ -140,50 +145,59 @@ class Survey:
     def _add(self, part: Json, location: Location, use: _Use) -> None:
         if id(part) not in self.parts:
             _check_base(part, location)
-            self.parts[id(part)], self._costs[id(part)] = (location, part), _cost(part)
-        cost, place = self._costs[id(part)], use.place
-        place.each += use.times * cost.each
-        place.character += use.times * cost.character
-        place.byte += use.times * cost.byte
-        place.numbers += use.times * cost.numbers
-        place.unique += use.times * cost.unique
+            self._costs[id(part)] = _cost(part)
+            self.parts[id(part)] = location, part
+        cost = self._costs[id(part)]
+        at_path = use.at_path
+        at_path.each += use.times * cost.each
+        at_path.character += use.times * cost.character
+        at_path.byte += use.times * cost.byte
+        at_path.numbers += use.times * cost.numbers
+        at_path.unique += use.times * cost.unique
 
     def _descend(self, part: Json, location: Location, use: _Use) -> None:
         is_repeated = use.is_repeated or "unevaluatedProperties" in part or "unevaluatedItems" in part
-        level, repeated = use.level + 1, use.times * (1 + is_repeated)
+        level = use.level + 1
+        repeated = use.times
+        if is_repeated:
+            repeated *= 2
         if isinstance(part.get("$ref"), str):
             target, at = _target(self._schema, part["$ref"], location)
-            self._visit(target, at, _Use(use.place, level, repeated, use.is_choice, is_repeated))
+            self._visit(target, at, _Use(use.at_path, level, repeated, use.is_choice, is_repeated))
         for word, value in part.items():
             is_choice = use.is_choice or word in ("anyOf", "oneOf")
             times = use.times if word in _ONCE else repeated
             if word == "properties":
-                use.place.inner[_MEMBERS].each += 3 * times
+                use.at_path.inner[_MEMBERS].each += 3 * times
             for step, inner in subschemas(word, value):
                 at = (*location, word, *step)
                 if word == "patternProperties":
-                    names = use.place.inner[_NAMES]
+                    names = use.at_path.inner[_NAMES]
                     names.each += 10 * times
                     names.character += times * _width(str(step[0]))
                     self.name_patterns += [(at, str(step[0]))] * times
-                place = _place_for(word, step, use.place)
-                self._visit(inner, at, _Use(place, level, times, is_choice, is_repeated and word in IN_PLACE))
+                at_path = _path_cost_for(word, step, use.at_path)
+                self._visit(
+                    inner, at, _Use(at_path, level, times, is_choice, is_repeated and word in IN_PLACE)
+                )
 
 
-def _place_for(word: str, step: Location, place: Place) -> Place:
-    """Returns the `Place` for the values that a subschema of this keyword validates."""
+def _path_cost_for(word: str, step: Location, at_path: PathCost) -> PathCost:
+    """Returns the `PathCost` for the values that a subschema of this keyword validates."""
     if word in IN_PLACE:
-        return place
+        return at_path
     if word in DEFINITIONS:
-        return Place()
+        return PathCost()
     if word == "properties":
-        return place.inner[str(step[0])]
-    return place.inner[_NAMES if word == "propertyNames" else _MEMBERS]
+        return at_path.inner[str(step[0])]
+    if word == "propertyNames":
+        return at_path.inner[_NAMES]
+    return at_path.inner[_MEMBERS]
 
 
-def _cost(part: Json) -> Place:
+def _cost(part: Json) -> PathCost:
     """Returns the validation cost of a schema object's own keywords, excluding their subschemas."""
-    cost = Place(numbers="integer" in str(part.get("type")), unique="uniqueItems" in part)
+    cost = PathCost(numbers="integer" in str(part.get("type")), unique="uniqueItems" in part)
     for word, value in part.items():
         if word in NOTES or word.startswith("x-"):
             continue
@@ -191,7 +205,8 @@ def _cost(part: Json) -> Place:
         cost.character += _CHARACTER_STEPS.get(word, 0)
         cost.byte += _BYTE_STEPS.get(word, 0)
         if word in _COMPARING:
-            numbers = _number_steps(text := patches.dumps(value))
+            text = patches.dumps(value)
+            numbers = _number_steps(text)
             cost.numbers += len(numbers)
             cost.each += sum(numbers) + len(text) // 8
         elif word in ("required", "dependentRequired", "dependencies"):
@@ -207,15 +222,17 @@ def _cost(part: Json) -> Place:
 
 def _number_steps(text: str) -> list[int]:
     """Returns the cost that each number in a JSON text adds to a comparison."""
-    return [
-        _HUGE_STEPS
-        if not 1e-18 < (float(number) or 1) < 1e18
-        else 1
-        if number.isdecimal()
-        else _FRACTION_STEPS
-        for number in _NUMBER.findall(text)
-        if number
-    ]
+    steps = []
+    for number in _NUMBER.findall(text):
+        if not number:
+            continue
+        if not 1e-18 < (float(number) or 1) < 1e18:
+            steps.append(_HUGE_STEPS)
+        elif number.isdecimal():
+            steps.append(1)
+        else:
+            steps.append(_FRACTION_STEPS)
+    return steps
 
 
 def _width(pattern: str) -> int:
@@ -248,7 +265,8 @@ def _check_base(part: Json, location: Location) -> None:
     """Rejects schema keywords that would make a `$ref` resolve differently than `_target` assumes."""
     inner = ("$id", "id") if len(location) > 1 else ()
     for word in ("$dynamicRef", "$recursiveRef", *inner):
-        if isinstance(value := part.get(word), str) and not (word in inner and value.startswith("#")):
+        value = part.get(word)
+        if isinstance(value, str) and not (word in inner and value.startswith("#")):
             message = "is not supported inside a schema: leave it out, and use $ref and $defs"
             raise invalid(patches.where((*location, word)), message)
 
@@ -268,36 +286,40 @@ def _target(value: Any, reference: str, location: Location) -> tuple[Any, Locati
     return value, ("schema", *names)
 
 
-def _visits(place: Place, value: Any, path: Location) -> Iterator[tuple[Place, Any, Location]]:
-    yield place, value, path
-    if place.inner and isinstance(value, dict | list):
-        for name, member in value.items() if isinstance(value, dict) else enumerate(value):
+def _visits(at_path: PathCost, value: Any, path: Location) -> Iterator[tuple[PathCost, Any, Location]]:
+    yield at_path, value, path
+    if at_path.inner and isinstance(value, dict | list):
+        members = value.items() if isinstance(value, dict) else enumerate(value)
+        for name, member in members:
             is_named = isinstance(name, str)
-            if is_named and name in place.inner:
-                yield from _visits(place.inner[name], member, (*path, name))
-            if is_named and _NAMES in place.inner:
-                yield place.inner[_NAMES], name, path
-            if _MEMBERS in place.inner:
-                yield from _visits(place.inner[_MEMBERS], member, (*path, name) if is_named else path)
+            if is_named and name in at_path.inner:
+                yield from _visits(at_path.inner[name], member, (*path, name))
+            if is_named and _NAMES in at_path.inner:
+                yield at_path.inner[_NAMES], name, path
+            if _MEMBERS in at_path.inner:
+                yield from _visits(at_path.inner[_MEMBERS], member, (*path, name) if is_named else path)
 
 
-def steps_for(root: Place, settings: Json, *, explaining: bool = False) -> tuple[int, Location]:
+def steps_for(root: PathCost, settings: Json, *, explaining: bool = False) -> tuple[int, Location]:
     """Returns the worst-case cost of validating the settings, and the path where it exceeds `STEPS_MAX`.
 
     The path is empty if the cost stays within that limit.
     """
     steps = 0
-    for place, value, path in _visits(root, settings, ("desired",)):
-        steps += _VISIT_STEPS + place.each
+    for at_path, value, path in _visits(root, settings, ("desired",)):
+        steps += _VISIT_STEPS + at_path.each
         if isinstance(value, str):
-            steps += place.character * len(value)
-        elif place.byte or (place.numbers and not (type(value) is int and value.bit_length() < 60)):
-            numbers = _number_steps(text := patches.dumps(value))
-            steps += _VISIT_STEPS * (2 + len(numbers)) + (place.byte + 1) * len(text)
-            steps += place.numbers * max(numbers, default=0)
-            steps += place.unique * _FRACTION_STEPS * numbers.count(_HUGE_STEPS) ** 2  # their hashes collide
-        if explaining and place.choices:  # each error has a copy of the value
-            steps += place.choices * (_ERROR_STEPS + 10 * len(patches.dumps(value)))
+            steps += at_path.character * len(value)
+        elif at_path.byte or (at_path.numbers and not (type(value) is int and value.bit_length() < 60)):
+            text = patches.dumps(value)
+            numbers = _number_steps(text)
+            steps += _VISIT_STEPS * (2 + len(numbers)) + (at_path.byte + 1) * len(text)
+            steps += at_path.numbers * max(numbers, default=0)
+            steps += (
+                at_path.unique * _FRACTION_STEPS * numbers.count(_HUGE_STEPS) ** 2
+            )  # their hashes collide
+        if explaining and at_path.choices:  # each error has a copy of the value
+            steps += at_path.choices * (_ERROR_STEPS + 10 * len(patches.dumps(value)))
         if steps > STEPS_MAX:
             return steps, path
     return steps, ()

@@ -87,7 +87,8 @@ _LACKS: Final = {
 def subschemas(word: str, value: Any) -> Iterator[tuple[Location, Any]]:
     """Yields the schemas in the value of a keyword, each with the name or index that leads to it."""
     if word in _WITH_NAMES:
-        yield from (((name,), each) for name, each in (value.items() if isinstance(value, dict) else ()))
+        if isinstance(value, dict):
+            yield from (((name,), each) for name, each in value.items())
     elif word in _WITH_SCHEMAS and isinstance(value, list):
         yield from (((index,), each) for index, each in enumerate(value))
     elif word in _WITH_SCHEMAS:
@@ -96,7 +97,8 @@ def subschemas(word: str, value: Any) -> Iterator[tuple[Location, Any]]:
 
 def draft_of(schema: Json) -> str:
     """Returns the draft that a schema names. Raises INVALID if it is not supported."""
-    if match := _DRAFT.fullmatch(str(schema.get("$schema", ""))):
+    match = _DRAFT.fullmatch(str(schema.get("$schema", "")))
+    if match:
         return match[1] or match[2] or _LATEST
     raise invalid(
         "schema/$schema",
@@ -108,12 +110,15 @@ def draft_of(schema: Json) -> str:
 def check_keywords(part: Json, location: Location, draft: str) -> None:
     """Checks the keywords of one part of a schema, but not its subschemas. Raises INVALID."""
     for word in sorted(part, key=lambda each: each != "type"):  # the others are compared with the type
-        if not word.startswith("x-") and (
-            mistake := _unknown(word, draft)
+        if word.startswith("x-"):
+            continue
+        mistake = (
+            _unknown(word, draft)
             or _misspelled(word, part, draft)
             or _no_schema(word, part[word])
             or _idle(word, part, draft)
-        ):
+        )
+        if mistake:
             raise invalid(patches.where((*location, word)), mistake)
 
 
@@ -124,12 +129,16 @@ def _unknown(word: str, draft: str) -> str:
         return ""
     likely = difflib.get_close_matches(word[:40], _KEYWORDS - {"id"}, 1, 0.75)
     advice = "put settings under `properties`, and x- before your own words"
-    return "is not a JSON Schema keyword: " + (f"write {likely[0]}, or {advice}" if likely else advice)
+    if likely:
+        advice = f"write {likely[0]}, or {advice}"
+    return f"is not a JSON Schema keyword: {advice}"
 
 
 def _types(part: Json) -> list[Any]:
     given = part.get("type", [])
-    return given if isinstance(given, list) else [given]
+    if isinstance(given, list):
+        return given
+    return [given]
 
 
 def _misspelled(word: str, part: Json, draft: str) -> str:
@@ -138,8 +147,10 @@ def _misspelled(word: str, part: Json, draft: str) -> str:
     The library refuses such values without saying why.
     """
     value = part[word]
-    if word == "type" and (wrong := [name for name in _types(part) if name not in _TYPES]):
-        return f"{patches.dumps(wrong[0])[:40]} is not a type: write one of {', '.join(_TYPES)}"
+    if word == "type":
+        wrong = [name for name in _types(part) if name not in _TYPES]
+        if wrong:
+            return f"{patches.dumps(wrong[0])[:40]} is not a type: write one of {', '.join(_TYPES)}"
     if word == "required" and isinstance(value, bool):
         return 'is a list of names beside `properties`, such as ["mode"]'
     if word.startswith("exclusive") and isinstance(value, bool) != (draft == "draft-04"):
