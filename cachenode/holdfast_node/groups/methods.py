@@ -22,7 +22,10 @@ class GroupMethods:
     """Implements the Groups methods for one call. Methods raise HoldfastError."""
 
     def __init__(self, store: Store, records: Records, groups: GroupStore, host: Host) -> None:
-        self._store, self._records, self._groups, self._host = store, records, groups, host
+        self._store = store
+        self._records = records
+        self._groups = groups
+        self._host = host
         self._standing = Standing(store.namespace, records, groups)
         self._starter = Starter(store, records, self._standing, host)
 
@@ -32,7 +35,8 @@ class GroupMethods:
 
     async def get(self, request: pb.GroupsGetRequest) -> pb.GroupsGetResponse:
         _check_group_name(request.name)
-        if (group := group_of((await self._groups.read()).by_name.get(request.name))) is None:
+        group = group_of((await self._groups.read()).by_name.get(request.name))
+        if group is None:
             raise unknown_group(self._store.namespace, request.name)
         return pb.GroupsGetResponse(group=group)
 
@@ -74,7 +78,8 @@ async def _differences(started: Started, *, dry_run: bool) -> Differences:
 
 
 def _difference(started: Started, record: Record, *, dry_run: bool) -> pb.DeviceGroupDifference:
-    name, rule = record.plan.group, started.after.by_name.get(record.plan.group)
+    name = record.plan.group
+    rule = started.after.by_name.get(record.plan.group)
     if started.before is not None:
         before = started.before.by_name.get(name)
     else:

@@ -42,7 +42,8 @@ class _Names:
     def __init__(self, jobs: Jobs, groups: Groups) -> None:
         self._last = Counter[str]()
         for name in (*jobs.names, *(change.rollout for rule in groups.rules for change in rule.changes)):
-            if match := _NUMBERED.fullmatch(name):
+            match = _NUMBERED.fullmatch(name)
+            if match:
                 self._last[match[1]] = max(self._last[match[1]], int(match[2]))
         self._taken = jobs.names
 
@@ -50,7 +51,8 @@ class _Names:
         stem = group.replace(":", "-")[:STEM_CHARS_MAX]
         while True:
             self._last[stem] += 1
-            if (name := f"{stem}-{self._last[stem]}") not in self._taken:
+            name = f"{stem}-{self._last[stem]}"
+            if name not in self._taken:
                 return name
 
 
@@ -61,14 +63,18 @@ class _GroupOrder:
         self, request: pb.GroupsApplyRequest | pb.GroupsDeleteRequest, store: Store, home: int
     ) -> None:
         plans.check_request_id(request.request_id)
-        self.dry_run, self._store, self._now_ms, self._home = request.dry_run, store, store.now_ms, home
+        self.dry_run = request.dry_run
+        self._store = store
+        self._now_ms = store.now_ms
+        self._home = home
         self._request_id = request.request_id or system.random_bytes(16).hex()
         self._content, self._earlier_names = _digest_of(request), dict[str, str]()
 
     def earlier(self, jobs: Jobs) -> list[Record]:
         own = (each for each in jobs.rollouts if each.job.settings.get("request_id") == self._request_id)
         records = [] if self.dry_run else [each for each in decoded(own) if each.plan.standing]
-        if other := next((it for it in records if it.job.settings.get(CONTENT) != self._content), None):
+        other = next((it for it in records if it.job.settings.get(CONTENT) != self._content), None)
+        if other:
             why = f"was used for another request, which has started rollout {other.job.name}"
             raise invalid("request_id", f"{why}: give each request a new one")
         self._earlier_names = {each.plan.group: each.job.name for each in records}
@@ -114,12 +120,14 @@ class Applying(_GroupOrder):
 
     async def check(self) -> None:
         """Raises INVALID unless the request is valid by itself. Call this first."""
-        request, selected = self._request, dict[tuple[str, str], str]()
+        request = self._request
+        selected = dict[tuple[str, str], str]()
         for field, _ in request.stages.ListFields():
             if field.name in _NOT_STAGES:
                 raise invalid(f"stages.{field.name}", "must be left out, because each group has its own")
         plans.complete(self._plan(standing=True))
-        if (count := len(request.groups)) > GROUPS_MAX:
+        count = len(request.groups)
+        if count > GROUPS_MAX:
             raise invalid("groups", f"has {count} groups, at most {GROUPS_MAX} are allowed")
         async for group in paced(request.groups):
             check_name(group.name, "name", "group name")
@@ -127,7 +135,8 @@ class Applying(_GroupOrder):
                 raise invalid("name", f"group {group.name} is given twice")
             with _naming(group.name):
                 self._values[group.name] = messages.checked_values(group)
-            if (other := selected.setdefault(key_of(group.selection), group.name)) != group.name:
+            other = selected.setdefault(key_of(group.selection), group.name)
+            if other != group.name:
                 raise invalid("selection", f"groups {other} and {group.name} have the same one: merge them")
 
     def _plan(self, **fields: object) -> RolloutPlan:
@@ -138,12 +147,15 @@ class Applying(_GroupOrder):
     async def records(self, jobs: Jobs, groups: Groups, expected: Groups, /) -> list[Record]:
         """The deletions come first, so that a new group can have the selection of one of them."""
         _check_is_settled(expected.by_name if self._request.prune else self._values, groups, expected)
-        request, names, self.under_way = self._request, self._names(jobs, groups), []
+        request = self._request
+        names = self._names(jobs, groups)
+        self.under_way = []
         pruned: Iterable[GroupRule] = groups.live if request.prune else ()
         pruned = (rule for rule in pruned if rule.name not in self._values)
         records = [self._deletion(rule, request.stages, names) async for rule in paced(pruned)]
         async for group in paced(request.groups):
-            if (patch := self._patch(group, groups.by_name.get(group.name))) is not None:
+            patch = self._patch(group, groups.by_name.get(group.name))
+            if patch is not None:
                 plan = self._plan(
                     desired=patches.dumps(patch), selection=group.selection, group=group.name,
                     priority=group.priority,
@@ -154,7 +166,8 @@ class Applying(_GroupOrder):
 
     def _patch(self, group: pb.DeviceGroup, rule: GroupRule | None) -> Json | None:
         """Returns the change that a group needs once its running rollouts have passed, or else None."""
-        values, namespace = self._values[group.name], self._store.namespace
+        values = self._values[group.name]
+        namespace = self._store.namespace
         if rule is None or rule.is_deleted or rule.selection != key_of(group.selection):
             if not values:
                 raise invalid("values", f"of group {group.name} are empty: give it a value, or leave it out")
@@ -177,11 +190,13 @@ class Deleting(_GroupOrder):
 
     def __init__(self, request: pb.GroupsDeleteRequest, store: Store, home: int) -> None:
         super().__init__(request, store, home)
-        self._name, self._heirs = request.name, 0
+        self._name = request.name
+        self._heirs = 0
 
     async def records(self, jobs: Jobs, groups: Groups, expected: Groups, /) -> list[Record]:
         _check_is_settled([self._name], groups, expected)
-        rule, names = groups.by_name.get(self._name), self._names(jobs, groups)
+        rule = groups.by_name.get(self._name)
+        names = self._names(jobs, groups)
         if rule is not None and not rule.is_deleted:
             return [self._deletion(rule, RolloutPlan(), names)]
         if (rule is None or rule.is_untried) and not self._heirs:
@@ -201,7 +216,8 @@ def _digest_of(request: pb.GroupsApplyRequest | pb.GroupsDeleteRequest) -> str:
 def _check_is_settled(names: Iterable[str], groups: Groups, expected: Groups) -> None:
     """Raises BUSY if a start that may yet fail would change one of these groups."""
     for name in names:
-        if (rule := expected.by_name.get(name)) is not groups.by_name.get(name) and rule is not None:
+        rule = expected.by_name.get(name)
+        if rule is not groups.by_name.get(name) and rule is not None:
             message = f"another call is changing group {name}, or was interrupted: try again within a minute"
             raise error(Reason.BUSY, message, retry_after_ms=RETRY_AFTER_MS)
 

@@ -22,7 +22,8 @@ class GroupsService:
     """Checks the namespace of each Groups call, and passes the call to `GroupMethods`."""
 
     def __init__(self, context: NodeContext, rollouts: RolloutsService) -> None:
-        self._context, self._rollouts = context, rollouts
+        self._context = context
+        self._rollouts = rollouts
 
     def methods(self) -> list[Method]:
         return methods_of(pb, "Groups", {name: partial(self._serve, name.lower()) for name in NAMES})

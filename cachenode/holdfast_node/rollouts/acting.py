@@ -72,7 +72,9 @@ def _act_on_member(fleet: Fleet, member: Member, step: int, action: Action) -> b
 
 def _rewrite(member: Member) -> bool:
     """Stores the composed settings. Returns whether they, their sources or the trial record have changed."""
-    document, settings, mark = member.document, member.settings, member.mark
+    document = member.document
+    settings = member.settings
+    mark = member.mark
     composition = member.composition()
     if composition is None:
         return False

@@ -40,7 +40,8 @@ from holdfast_node.rpc.placement.leader import LeaderCalls, Leading
 
 POLL_S: Final = 0.05
 WARN_EVERY_S: Final = 60.0
-KNOWN_S, READ_S = 5.0, 1.0
+KNOWN_S = 5.0
+READ_S = 1.0
 """How long the gate uses what it has read of the jobs, and how long a write waits for the first reading."""
 
 log = logging.getLogger(__name__)
@@ -64,7 +65,10 @@ class Adoption:
     def __init__(
         self, context: NodeContext, core: NodeCore, leader: LeaderCalls, devices: DevicesService
     ) -> None:
-        self._context, self._core, self._leader, self._devices = context, core, leader, devices
+        self._context = context
+        self._core = core
+        self._leader = leader
+        self._devices = devices
         self._is_running, self._quiet_until = False, context.now() + WARN_EVERY_S
         core.leader_chores.append(self._start)
         context.old_groups = _OldGroups(context, core, devices).of
@@ -109,9 +113,11 @@ class Adoption:
             raise failure
 
     async def _adopt(self, name: str) -> None:
-        if (leading := await self._leading_if_due(name)) is None:
+        leading = await self._leading_if_due(name)
+        if leading is None:
             return
-        home, revision = leading.state.namespaces[name].home, leading.state.groups_of(name).revision
+        home = leading.state.namespaces[name].home
+        revision = leading.state.groups_of(name).revision
         standing = await _standing(self._devices.own_store(JOBS_NAMESPACE), f"{name}/")
         records = [
             each
@@ -191,7 +197,9 @@ class _OldGroups:
     """
 
     def __init__(self, context: NodeContext, core: NodeCore, devices: DevicesService) -> None:
-        self._context, self._core, self._devices = context, core, devices
+        self._context = context
+        self._core = core
+        self._devices = devices
         self._known: dict[str, Groups] | None = None
         self._read_at, self._is_reading, self._has_read = 0.0, False, asyncio.Event()
 
@@ -218,7 +226,8 @@ class _OldGroups:
     async def _read(self) -> None:
         known = {}
         for name, records in (await _standing(self._devices.own_store(JOBS_NAMESPACE))).items():
-            if (space := self._core.namespaces.get(name)) is not None:
+            space = self._core.namespaces.get(name)
+            if space is not None:
                 own = (each for each in records if each.job.home in (None, space.home))
                 known[name] = old_jobs.groups_of([*filter(old_jobs.is_serving, own)])
         self._known = known

@@ -23,7 +23,8 @@ def draft_of_trial(change: Change, rule: GroupRule, document: Document, conditio
     Raises INVALID if they do not fit.
     """
     settings = Settings(document, conditions)
-    own, others = settings.own, trials.candidates(document)
+    own = settings.own
+    others = trials.candidates(document)
 
     def with_fields(paths: Collection[Path]) -> Composition:
         return settings.compose(own, candidates=others | {change.id: paths})
@@ -32,7 +33,8 @@ def draft_of_trial(change: Change, rule: GroupRule, document: Document, conditio
     check_fit(change, rule, settings, composition, conditions)
     sources = composition.composed.sources
     paths = [path for path, (_, it) in sources.items() if it.change and it.change.id == change.id]
-    if removed := [path for path, value in change.values.items() if value is None]:
+    removed = [path for path, value in change.values.items() if value is None]
+    if removed:
         without = with_fields(()).composed.sources
         inherited = PathSet(path for path, (group, _) in without.items() if group == rule.name)
         paths += filter(inherited.overlaps, removed)
@@ -54,10 +56,12 @@ def check_fit(
 
     A member whose defaults were already withheld is passed over, or it would block each change of its group.
     """
-    if why := composition.withheld(rule.name):
+    why = composition.withheld(rule.name)
+    if why:
         if settings.notes.problems.get(rule.name, "").startswith(WITHHELD):
             return
-        if text := conditions.schema():  # its error names the field
+        text = conditions.schema()
+        if text:  # its error names the field
             schema.check(text, _with_values(change, settings, composition))
         raise invalid("desired", f"would be {why}: give fewer or smaller defaults, or remove own values")
     if None in change.values.values() and not rule.is_deleted:

@@ -107,17 +107,20 @@ class Change:
 
     def draft(self, document: Document, conditions: Conditions = _ANY) -> Draft:
         settings = Settings(document, conditions)
-        own, held = settings.own, [*layers.ordinary_paths(document), *self.values]
+        own = settings.own
+        held = [*layers.ordinary_paths(document), *self.values]
         composition = settings.compose(layers.laid_over(own, self.values), held=held)
         check_limits(composition.desired)
-        if (text := conditions.schema()) and patches.difference(settings.before, composition.desired):
+        text = conditions.schema()
+        if text and patches.difference(settings.before, composition.desired):
             schema.check(text, composition.desired)
         fields = [layers.field_over(own, path) for path in self.values]
         return draft_of(document, settings, composition, fields, self.values)
 
     def give(self, document: Document, draft: Draft, step: int, group: str = "") -> None:
         """Applies a draft. With `group`, its mark is a trial record."""
-        plan, fields = self.plan, draft.fields[:]
+        plan = self.plan
+        fields = draft.fields[:]
         mark = Mark(id=self.id, name=self.name, step=step, group=group, unchanged=draft.is_unchanged)
         mark.given_ms = document.now_ms - document.record.created_ms
         mark.listen_ms = (2 * plan.deadline_ms + plan.soak_ms) * plan.heard_again
@@ -137,14 +140,16 @@ class Change:
 
         An undo needs them because a delta carries no deletions.
         """
-        reported, fallbacks = document.values("reported"), {}
+        reported = document.values("reported")
+        fallbacks = {}
         restored = marks.restored_fallbacks(document.record)
         for path, _, predecessor, _ in draft.fields:
             if predecessor is not None:
                 if patches.is_identical(restored.get(path), predecessor):
                     fallbacks[path] = predecessor
                 continue
-            value, is_reported = patches.at(reported, path), _is_reported(reported, path, self.values[path])
+            value = patches.at(reported, path)
+            is_reported = _is_reported(reported, path, self.values[path])
             if value is not None and not is_reported and draft.settings.trusts_report(path):
                 fallbacks[path] = value
         return _trusted(document, fallbacks)
@@ -181,10 +186,12 @@ class Change:
             settings.store(composition)
 
     def take_back(self, document: Document, step: int, conditions: Conditions = _ANY) -> None:
-        if (mark := marks.find(document, self.id)) is None:
+        mark = marks.find(document, self.id)
+        if mark is None:
             self.block(document, step, conditions)
             return
-        held, fields = layers.held_paths(document, mark), mark.fields
+        held = layers.held_paths(document, mark)
+        fields = mark.fields
         settings, composition, stack = self.restored(document, mark, conditions)
         changed = self._to_confirm(mark, held, composition.desired)
         stack.save()
@@ -200,7 +207,8 @@ class Change:
 
         `desired` holds the desired values without the rollout.
         """
-        fallbacks, by_path = marks.fallbacks_of(mark), {}
+        fallbacks = marks.fallbacks_of(mark)
+        by_path = {}
         for field in marks.fields_of(mark):
             path = field.path if field.predecessor is None else field.path[: field.depth]
             value = patches.at(desired, path)
@@ -219,7 +227,8 @@ def draft_of(
     """Returns the draft for new settings. `given` has the values that they have for `fields`."""
     untried = confirmation.untried(document.record)
     untried += crash_signals.unrecovered(document.record, document.now_ms)
-    stated, reported = document.values("reported"), marks.trusted_report(document.record, untried)
+    stated = document.values("reported")
+    reported = marks.trusted_report(document.record, untried)
     same = {path for path, it in given.items() if patches.is_identical(patches.at(settings.before, path), it)}
     lacking = [path for path, value in given.items() if not _is_reported(reported, path, value)]
     deleted = [path for path, value in given.items() if value is None and path not in same]

@@ -20,7 +20,8 @@ def check_claims(change: Change, document: Document, around: Surroundings) -> No
     for mark in document.record.marks[:]:
         if mark.id == change.id or mark.group or mark.standing:
             continue
-        if (path := change.shared_path(marks.paths_of(mark))) and around.is_active(mark):
+        path = change.shared_path(marks.paths_of(mark))
+        if path and around.is_active(mark):
             raise overlap_error(around.namespace, mark.name, path, document.device)
 
 

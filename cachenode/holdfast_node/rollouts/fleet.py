@@ -43,8 +43,12 @@ class Fleet:
         self, change: Change, state: str, began_ms: int, around: Surroundings, *, has_stood: bool = False
     ) -> None:
         """`state` is the rollout's state, and `has_stood` the result of `has_passed`."""
-        self.change, self.state, self.began_ms, self.around = change, state, began_ms, around
-        self._is_active, self._has_stood = state in ACTIVE, has_stood
+        self.change = change
+        self.state = state
+        self.began_ms = began_ms
+        self.around = around
+        self._is_active = state in ACTIVE
+        self._has_stood = has_stood
 
     def mark_in(self, document: Document) -> Mark | None:
         """Returns the rollout's mark. It first converts a document of 0.7.0, which may replace marks."""
@@ -57,9 +61,9 @@ class Fleet:
         if not self.change.plan.standing:
             return None
         state = state_in(document.groups.by_change.get(self.change.id), self.change, self.state)
-        return (
-            None if state is State.TRYING else Member(self.change, state, document, self.around, self.trial)
-        )
+        if state is State.TRYING:
+            return None
+        return Member(self.change, state, document, self.around, self.trial)
 
     def judgment(self, document: Document, *, must_prove: bool = False) -> Judgment | None:
         """Judges a device, or returns None if the rollout has nothing to do with it.
@@ -97,7 +101,8 @@ class Fleet:
         return judgment._replace(outcome=Outcome.KEPT if is_undone else Outcome.TRYING)
 
     def _judgment(self, document: Document, *, must_prove: bool) -> Judgment | None:
-        change, mark = self.change, self.mark_in(document)
+        change = self.change
+        mark = self.mark_in(document)
         if mark is not None and is_served(mark):
             if self.state == "undone":
                 change.restored(document, mark, self.around.conditions)  # raises if the undo is invalid
@@ -120,11 +125,13 @@ class Fleet:
 
         Raises INVALID if the change does not fit, or if an active rollout has a prior claim to a field.
         """
-        if member := self.member(document):
+        member = self.member(document)
+        if member:
             return member.prospect()
         if not self._may_refuse(document) and self.change.is_unreported(document):
             return Judgment(Outcome.WAITING)
-        if not (draft := self.draft(document)).fields:
+        draft = self.draft(document)
+        if not draft.fields:
             return OVERRIDDEN
         is_partial = len(draft.fields) < len(self.change.values)
         return Judgment(Outcome.UNCHANGED if draft.is_unchanged else Outcome.WAITING, is_partial=is_partial)
@@ -145,7 +152,8 @@ class Fleet:
 
     def candidate(self, document: Document, rank_max: int) -> Judgment | None:
         """Returns the device's judgment if it is waiting or refused, and its rank is at most `rank_max`."""
-        mark, is_ranked = self.mark_in(document), rank_max <= RANK_MAX
+        mark = self.mark_in(document)
+        is_ranked = rank_max <= RANK_MAX
         has_change = mark is not None and is_served(mark)
         if has_change or (is_ranked and rank_of(document, self.began_ms) > rank_max):
             return None
@@ -154,18 +162,23 @@ class Fleet:
             is_ranked and rank_of(document, self.began_ms, judgment.is_partial) > rank_max
         ):
             return None
-        return judgment if judgment.outcome in (Outcome.WAITING, Outcome.REFUSED) else None
+        if judgment.outcome in (Outcome.WAITING, Outcome.REFUSED):
+            return judgment
+        return None
 
     def vacancy(self, document: Document) -> Vacancy | None:
         """Returns why a device holds a place in a stage but not the change, if it does."""
-        if (mark := self.mark_in(document)) is None or not mark.HasField("given_ms"):
+        mark = self.mark_in(document)
+        if mark is None or not mark.HasField("given_ms"):
             return None
         was_sent = mark.unchanged or mark.restored_ms or mark.HasField("fetched_ms")
         if not (was_sent or marks.paths_of(mark)):
             return Vacancy.VACANT
         is_unharmed = (mark.has_run or mark.unchanged) and not (mark.trial.grave or mark.trial.signs_ms)
         judgment = self.trial(document, mark) if mark.group and is_unharmed else None
-        return Vacancy.SPENT if judgment and judgment.outcome is Outcome.OVERRIDDEN else None
+        if judgment and judgment.outcome is Outcome.OVERRIDDEN:
+            return Vacancy.SPENT
+        return None
 
     def draft(self, document: Document) -> Draft:
         """Returns what the change would do to a device. Raises INVALID as `prospect` does."""

@@ -37,7 +37,10 @@ class Forecast:
 
     def __init__(self, record: Record, around: LookedUp, rivals: list[Change], ties: Ties | None) -> None:
         """`rivals` are the rollouts in their stages that may collide with this one."""
-        self.plan, self._namespace, self._rivals, self._ties = record.plan, around.namespace, rivals, ties
+        self.plan = record.plan
+        self._namespace = around.namespace
+        self._rivals = rivals
+        self._ties = ties
         has_rivals = bool(rivals or (ties and record.plan.group in ties.open))
         search = RolloutSearch(is_forecast=True, has_rivals=has_rivals)
         self._selector = Selector(record, around, DeviceSearch(), search)
@@ -62,7 +65,8 @@ class Forecast:
                         await self.count(document)
 
         await visit_all(selector.ranges(), examine)
-        if missing := selector.missing:
+        missing = selector.missing
+        if missing:
             more = f", nor {len(missing) - NAMED_MAX} more of the list" * (len(missing) > NAMED_MAX)
             raise invalid("devices", f"there is no device {', '.join(map(repr, missing[:NAMED_MAX]))}{more}")
         if not self.counts and not self.plan.standing:
@@ -106,9 +110,11 @@ async def run_forecasts(store: Store, forecasts: Sequence[Forecast]) -> None:
 
 async def _wide_ones(store: Store, forecasts: Sequence[Forecast]) -> dict[str, Forecast]:
     """Returns the forecasts that no index serves, by the names of their groups."""
-    wide, is_narrow = {}, {}
+    wide = {}
+    is_narrow = {}
     for forecast in forecasts:
-        if (shape := shape_of(_stand_in(forecast))) not in is_narrow:
+        shape = shape_of(_stand_in(forecast))
+        if shape not in is_narrow:
             is_narrow[shape] = await sweeps.is_narrow(store, forecast.plan.selection)
         if not is_narrow[shape]:
             wide[forecast.plan.group] = forecast

@@ -62,7 +62,8 @@ class Edit:
 
     def add(self, record: Record) -> None:
         """Adds a rollout's change to the group that its plan names."""
-        plan, settings = record.plan, record.job.settings
+        plan = record.plan
+        settings = record.job.settings
         known = self._edited.get(plan.group) or self._groups.by_name.get(plan.group)
         rule = _emptied(record, known) if settings.get(DELETES) else self._target(record, known)
         state = State.STANDING if settings.get(AT_ONCE) else State.TRYING
@@ -84,8 +85,11 @@ class Edit:
 
     def _target(self, record: Record, known: GroupRule | None) -> GroupRule:
         """Returns the rule that is to get a change, which is a new one unless the group exists."""
-        plan, namespace, selection = record.plan, record.job.namespace, key_of(record.plan.selection)
-        if (other := self._names.get(selection, plan.group)) != plan.group:
+        plan = record.plan
+        namespace = record.job.namespace
+        selection = key_of(record.plan.selection)
+        other = self._names.get(selection, plan.group)
+        if other != plan.group:
             advice = (
                 f"change that one, or delete it first with `holdfast group delete {other} -n {namespace}`"
             )
@@ -110,7 +114,8 @@ def _emptied(record: Record, known: GroupRule | None) -> GroupRule:
     """Returns the rule that is to get a deletion."""
     if known is None:
         return GroupRule(record.plan.group)
-    if tried := tried_changes(known):
+    tried = tried_changes(known)
+    if tried:
         raise is_being_tried(record.job.namespace, known, tried[0], "a change")
     for change in known.candidates:
         known = known.with_state(change.id, State.UNDONE)
@@ -118,11 +123,13 @@ def _emptied(record: Record, known: GroupRule | None) -> GroupRule:
 
 
 def _check_fields(record: Record, rule: GroupRule, change: GroupChange) -> None:
-    paths, tried = PathSet(rule.fields_of(change)), tried_changes(rule)
+    paths = PathSet(rule.fields_of(change))
+    tried = tried_changes(rule)
     for other in tried:
         if other.id != change.id and (path := next(filter(paths.overlaps, rule.fields_of(other)), None)):
             raise is_being_tried(record.job.namespace, rule, other, patches.where(path))
-    passed, verb = after_passing(rule, tried), f"would give group {rule.name}"
+    passed = after_passing(rule, tried)
+    verb = f"would give group {rule.name}"
     patches.check_count(len(passed.defaults), "desired", verb)
     patches.within_size(patches.encoded(passed.present_values), "desired", verb)
 
@@ -142,7 +149,8 @@ def check_values(plan: RolloutPlan, schema_text: str) -> None:
 
 def check_staged(record: Record, groups: Groups) -> None:
     """Raises INVALID if a rollout would stage a group that replaces one of these."""
-    plan, before = record.plan, groups.by_selection.get(key_of(record.plan.selection))
+    plan = record.plan
+    before = groups.by_selection.get(key_of(record.plan.selection))
     if before is not None and before.name != plan.group:
         why = f"group {plan.group} replaces {before.name}, whose members would be without values meanwhile"
         raise invalid("canary", f"{why}: keep the name, or use --canary 100%")

@@ -35,7 +35,8 @@ async def belongs(record: Record, store: Store, home: int) -> bool:
 
     `store` holds the namespace's devices.
     """
-    job, mark = record.job, mark_id(record.job.id)
+    job = record.job
+    mark = mark_id(record.job.id)
     if mark in store.groups.by_change:
         return True
     if job.home is None and (home in FIRST_HOMES or not job.settings["total"]):

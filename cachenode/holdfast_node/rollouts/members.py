@@ -37,7 +37,10 @@ class Member:
         judge: Callable[[Document, Mark], Judgment | None],
     ) -> None:  # fmt: skip
         """`judge` gives the outcome of a trial."""
-        self._change, self._state, self.document, self._around = change, state, document, around
+        self._change = change
+        self._state = state
+        self.document = document
+        self._around = around
         self._judge, self.settings = judge, Settings(document, around.conditions)
         self._rule = document.groups.by_change.get(change.id)
         self.group = self._rule.name if self._rule else change.plan.group
@@ -50,7 +53,9 @@ class Member:
             candidates = trials.candidates(self.document)
             candidates.pop(self._change.id, None)
             return settings.compose(settings.own, candidates=candidates)
-        return None if settings.are_current else settings.compose(settings.own)
+        if settings.are_current:
+            return None
+        return settings.compose(settings.own)
 
     def loses_trial(self) -> bool:
         """An abort also takes back what a bridge has pushed, if nothing shows that it has arrived."""
@@ -64,7 +69,8 @@ class Member:
 
     def prospect(self) -> Judgment:
         """Judges a member before the change is stored. Raises INVALID if it does not fit."""
-        settings, rule = self.settings, self._rule
+        settings = self.settings
+        rule = self._rule
         size = len(self.document.record.desired.json) + (rule.size if rule else 0)
         if rule is not None and (self._around.has_schema or size > SMALL_CHARS):
             check_fit(self._change, rule, settings, settings.compose(settings.own), self._around.conditions)
@@ -87,12 +93,15 @@ class Member:
             return None
         if self._state is State.ABORTED or not has_stood:
             return Judgment(Outcome.WAITING)
-        return Judgment(Outcome.REFUSED, withheld) if withheld else self._of_undo(began_ms)
+        if withheld:
+            return Judgment(Outcome.REFUSED, withheld)
+        return self._of_undo(began_ms)
 
     def _is_stored(self, composition: Composition) -> bool:
         if patches.difference(self.settings.before, composition.desired):
             return False
-        notes, sources = self.settings.notes, composition.composed.sources
+        notes = self.settings.notes
+        sources = composition.composed.sources
         is_noted = composition.problems.get(self.group, "") == self.settings.noted_problem(self.group)
         return is_noted and notes.inherited == {path: group for path, (group, _) in sources.items()}
 
@@ -119,10 +128,13 @@ class Member:
         trial = self._judge(self.document, mark) if held <= set(self._decided()) else None
         if trial is None or mark.withdrawn:
             return None
-        return trial if held or trial.outcome in (Outcome.TRYING, Outcome.FAILED) else None
+        if held or trial.outcome in (Outcome.TRYING, Outcome.FAILED):
+            return trial
+        return None
 
     def _of_change(self, withheld: str) -> Judgment:
-        decided, values = self._decided(), self._change.values
+        decided = self._decided()
+        values = self._change.values
         if withheld and len(decided) < len(values):
             return Judgment(Outcome.REFUSED, withheld)
         if values and not decided:
@@ -144,11 +156,14 @@ class Member:
             return None
         if self.document.age_ms < soaked_ms:
             return Judgment(Outcome.TRYING, "its soak time is running")
-        return None if self._change.plan.mute_firmware else silent_since(self.document.age_ms - soaked_ms)
+        if self._change.plan.mute_firmware:
+            return None
+        return silent_since(self.document.age_ms - soaked_ms)
 
     def _left_over(self, paths: list[Path]) -> str:
         """Names a default that the device has lost, if it has not reported that field since."""
-        settings, document = self.settings, self.document
+        settings = self.settings
+        document = self.document
         for path in paths:
             is_lost = patches.at(settings.before, path) is None and not settings.trusts_report(path)
             if is_lost and patches.at(document.values("reported"), path) is not None:
@@ -158,7 +173,8 @@ class Member:
         return ""
 
     def _of_undo(self, began_ms: int) -> Judgment:
-        values, document = self._change.values, self.document
+        values = self._change.values
+        document = self.document
         paths = [path for path in values if not self._is_own(path)]
         if values and not paths:
             return OVERRIDDEN
@@ -193,10 +209,13 @@ class Member:
         return was_on and self.document.age_ms < until_ms
 
     def _objection_to_undo(self, path: Path) -> str:
-        present, value = patches.at(self.settings.before, path), self._change.values[path]
+        present = patches.at(self.settings.before, path)
+        value = self._change.values[path]
         if present is not None:
             is_same = patches.is_identical(present, value)
-            return "" if is_same else Confirmations(self.document.record).objection(path, present)
+            if is_same:
+                return ""
+            return Confirmations(self.document.record).objection(path, present)
         if value is None or not patches.agrees(value, patches.at(self.document.values("reported"), path)):
             return ""
         said = patches.printable(patches.dumps(value)[:SHOWN_CHARS_MAX])
@@ -213,4 +232,6 @@ def state_in(rule: GroupRule | None, change: Change, job_state: str) -> State:
         return found.state
     if job_state in ("undoing", "undone"):
         return State.UNDONE
-    return State.ABORTED if job_state in ("aborting", "aborted") else State.STANDING
+    if job_state in ("aborting", "aborted"):
+        return State.ABORTED
+    return State.STANDING

@@ -32,7 +32,9 @@ from holdfast_node.rollouts.steps import Allowed, run_step
 from holdfast_node.rollouts.surroundings import LookedUp
 from holdfast_node.v1.rollout_search_pb2 import RolloutSearch
 
-PAGE_DEVICES, PAGE_KEYS, PAGE_MS = 1000, 2000, 1000
+PAGE_DEVICES = 1000
+PAGE_KEYS = 2000
+PAGE_MS = 1000
 _Change = pb.RolloutsChangeRequest
 
 
@@ -41,7 +43,9 @@ class Methods:
 
     def __init__(self, store: Store, records: Records, groups: GroupStore, host: Host) -> None:
         """`store` has the devices of the namespace, and `records` its rollouts."""
-        self._store, self._records, self._host = store, records, host
+        self._store = store
+        self._records = records
+        self._host = host
         self._standing = Standing(store.namespace, records, groups)
 
     async def _own(self, name: str) -> Record:
@@ -55,7 +59,8 @@ class Methods:
     async def _aligned(self, name: str) -> tuple[Record, Groups]:
         """Returns the rollout, and the groups by which its devices are judged."""
         while (record := await self._own(name)).plan.standing:
-            if (groups := await self._standing.align(record, self._store.now_ms)) is not None:
+            groups = await self._standing.align(record, self._store.now_ms)
+            if groups is not None:
                 return record, groups
         return record, self._store.groups
 
@@ -125,8 +130,10 @@ class Methods:
 
     async def survey(self, request: pb.RolloutsSurveyRequest) -> pb.RolloutsSurveyResponse:
         _check_survey(request)
-        store, selector = self._store, await self._selector(request)
-        tally, following = selector.survey.tally, b""
+        store = self._store
+        selector = await self._selector(request)
+        tally = selector.survey.tally
+        following = b""
         asked = pb.RolloutsSurveyRequest(
             name=request.name,
             outcomes=request.outcomes,
@@ -201,7 +208,8 @@ def _wanted(record: Record, action: int) -> tuple[str, bool]:
 
 
 def _check_survey(request: pb.RolloutsSurveyRequest) -> None:
-    if unknown := set(request.outcomes) - OUTCOMES_ASKED:
+    unknown = set(request.outcomes) - OUTCOMES_ASKED
+    if unknown:
         raise invalid("outcomes", f"{min(unknown)[:40]!r} is none of {', '.join(VERDICTS)}")
     if request.limit > PAGE_DEVICES:
         raise invalid("limit", f"must be at most {PAGE_DEVICES}, not {request.limit}")

@@ -29,13 +29,16 @@ def standing_in(entries: Iterable[Entry]) -> list[Record]:
 
 def state_of(record: Record) -> State:
     """Once a stage had room for all members, 0.7.0 gave the defaults to anybody, and judged no stage."""
-    saved, settings = record.saved, record.job.settings
+    saved = record.saved
+    settings = record.job.settings
     if record.goal == Goal.UNDO:
         return State.UNDONE
     if record.goal == Goal.ABORT or saved.get("reason"):
         return State.ABORTED
     has_room = saved.get("limit", settings["canary"]) >= settings["total"] and not record.job.paused
-    return State.STANDING if has_room or saved.get("ended") == "standing" else State.TRYING
+    if has_room or saved.get("ended") == "standing":
+        return State.STANDING
+    return State.TRYING
 
 
 def is_serving(record: Record) -> bool:
@@ -71,7 +74,8 @@ def _change_of(record: Record) -> GroupChange:
 
 def fitting(records: Sequence[Record], bytes_max: int) -> list[Record]:
     """Returns the rollouts whose rules fit into this size. Those that have ended are the first to go."""
-    kept, size = set(), 0
+    kept = set()
+    size = 0
     for record in sorted(records, key=lambda each: _BY_WORTH.index(state_of(each))):
         needed = groups_of([record]).size
         if size + needed <= bytes_max:

@@ -14,8 +14,11 @@ from holdfast_node.rollouts.records import Jobs, Record, decoded, new_record
 
 class OneRollout:
     def __init__(self, request: pb.RolloutsStartRequest, now_ms: int, home: int) -> None:
-        self._request, self._now_ms, self._home = request, now_ms, home
-        self.is_standing, self.dry_run = request.plan.standing, request.dry_run
+        self._request = request
+        self._now_ms = now_ms
+        self._home = home
+        self.is_standing = request.plan.standing
+        self.dry_run = request.dry_run
 
     def earlier(self, jobs: Jobs) -> list[Record]:
         """Raises INVALID if the name belongs to another job."""
@@ -32,7 +35,8 @@ class OneRollout:
         return records
 
     def _has_made(self, record: Record) -> bool:
-        request, plan = self._request, deepcopy(self._request.plan)
+        request = self._request
+        plan = deepcopy(self._request.plan)
         plan.group = plan.group or record.plan.group
         if record.plan != plan:
             return False

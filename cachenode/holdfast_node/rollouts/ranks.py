@@ -34,7 +34,8 @@ def rank_of(document: Document, began_ms: int, is_partial: bool = False) -> int:
 
 def cuts_of(ranks: Counter[int], canary: int) -> list[int]:
     """Returns the rank thresholds that cover `canary` devices, twice as many, four times and so on."""
-    cuts, seen = list[int](), 0
+    cuts = list[int]()
+    seen = 0
     for rank in sorted(ranks):
         seen += ranks[rank]
         while seen >= canary << len(cuts):

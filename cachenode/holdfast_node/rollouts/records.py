@@ -177,7 +177,8 @@ class Record:
         _check_size(self.job.settings | {"goal": Goal.ABORT})  # the longest goal
 
     def message(self) -> pb.Rollout:
-        settings, saved = self.job.settings, self.saved
+        settings = self.job.settings
+        saved = self.saved
         rollout = pb.Rollout(
             namespace=self.job.namespace, name=self.job.name, plan=self.plan, state=self.state,
             stands=self.stands, total=settings["total"], stage=saved.get("stage", 1),
@@ -234,7 +235,8 @@ def new_record(request: pb.RolloutsStartRequest, now_ms: int, home: int = 0) -> 
 
 def _check_size(settings: dict[str, Any]) -> None:
     """Raises INVALID if the settings are so large that the job would count as damaged."""
-    if (size := len(json.dumps(settings))) > DEFINITION_BYTES_MAX:
+    size = len(json.dumps(settings))
+    if size > DEFINITION_BYTES_MAX:
         advice = "give the devices a label instead of listing them"
         raise invalid(
             "plan", f"has {size} bytes as JSON, at most {DEFINITION_BYTES_MAX} are allowed: {advice}"
@@ -271,7 +273,9 @@ def decoded(outlines: Iterable[Record]) -> list[Record]:
 
 def record_of(entry: Entry) -> Record | None:
     record = _outline(entry)
-    return record if record is not None and _completed(record) is not None else None
+    if record is not None and _completed(record) is not None:
+        return record
+    return None
 
 
 class Jobs(NamedTuple):
@@ -289,14 +293,17 @@ class Jobs(NamedTuple):
 
 async def listed(entries: Iterable[Entry], workers: Sequence[Worker], limit: int) -> list[pb.Rollout]:
     """Returns the rollouts for Rollouts.List, decoding only the plans that are listed."""
-    outlines, rollouts = [], list[pb.Rollout]()
+    outlines = []
+    rollouts = list[pb.Rollout]()
     for number, entry in enumerate(entries, 1):
-        if (record := _outline(entry)) is not None:
+        record = _outline(entry)
+        if record is not None:
             outlines.append((record.state not in ENDS, entry.job.created_ms, entry.job.path, record))
         if number % (10 * LISTED_IN_A_TURN) == 0:
             await asyncio.sleep(0)
     for number, (*_, record) in enumerate(sorted(outlines, reverse=True), 1):
-        if (message := _completed(record)) is not None:
+        message = _completed(record)
+        if message is not None:
             message.problem = record.problem(record.entry, workers)
             if len(message.plan.desired.encode()) > LISTED_BYTES_MAX:
                 message.plan.ClearField("desired")
@@ -312,7 +319,8 @@ class Records:
     """The rollouts of one namespace. Methods raise HoldfastError."""
 
     def __init__(self, jobs: Store, namespace: str) -> None:
-        self._jobs, self._namespace = jobs, namespace
+        self._jobs = jobs
+        self._namespace = namespace
 
     def _key(self, part: str, name: str) -> bytes:
         return f"{part}{self._namespace}/{name}".encode()
@@ -336,7 +344,8 @@ class Records:
         return record_of(entry._replace(state=(await self._read(STATES, name))[0]))
 
     async def get(self, name: str) -> Record:
-        if (record := await self.find(name)) is None:
+        record = await self.find(name)
+        if record is None:
             advice = f"`holdfast rollout status -n {self._namespace}` lists them"
             raise invalid("name", f"namespace {self._namespace} has no rollout {name!r}: {advice}")
         return record
@@ -390,10 +399,8 @@ class Records:
         """Returns the write that leaves a job only this definition, and the values in `others`."""
         steps = []
         for part in PARTS:
-            key, value = (
-                self._key(part, record.job.name),
-                {DEFINITIONS: definition, **(others or {})}.get(part),
-            )
+            key = self._key(part, record.job.name)
+            value = {DEFINITIONS: definition, **(others or {})}.get(part)
             steps.append({"key": key, "delete": {}} if value is None else _put(key, value))
         return _Write(record, steps)
 
@@ -408,7 +415,8 @@ class Records:
         return has_all
 
     def _finishing(self, record: Record, *, has_ended: bool) -> _Write:
-        job, now_ms = record.job, self._jobs.now_ms
+        job = record.job
+        now_ms = self._jobs.now_ms
         settings = {name: value for name, value in job.settings.items() if name != START_BY}
         definition = record.entry.changed(settings=settings)
         if not has_ended:
@@ -487,11 +495,13 @@ class _Write(NamedTuple):
 
 def _batches(writes: Iterable[_Write]) -> Iterator[list[_Write]]:
     """Divides writes into transactions, which have room for one more step."""
-    batch, size = list[_Write](), 0
+    batch = list[_Write]()
+    size = 0
     for write in writes:
         if len(batch) == (TXN_OPERATIONS_MAX - 1) // len(PARTS) or size > BATCH_BYTES:
             yield batch
-            batch, size = [], 0
+            batch = []
+            size = 0
         batch.append(write)
         size += len(write.steps[0]["put"]["value"])
     if batch:

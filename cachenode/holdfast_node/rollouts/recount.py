@@ -41,7 +41,8 @@ async def recount(rollout: pb.Rollout, search: Callable[[], Awaitable[Selector]]
 
 
 async def _counts(selector: Selector) -> Counter[str] | None:
-    counts, scans_left = selector.survey.tally.counts, SCANS_MAX + len(selector.ranges())
+    counts = selector.survey.tally.counts
+    scans_left = SCANS_MAX + len(selector.ranges())
     async with aclosing(selector.read(KeyRange(b"", b""), lambda: SCAN_KEYS)) as steps:
         async for documents, following in steps:
             for document in documents:

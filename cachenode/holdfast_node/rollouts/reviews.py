@@ -22,7 +22,9 @@ from holdfast_node.rollouts.records import Records
 from holdfast_node.rollouts.standing import Standing
 from holdfast_node.rpc.placement.leader import LeaderCalls
 
-REST_S_MIN, REST_S_MAX, REST_FACTOR = 1.0, 10.0, 20
+REST_S_MIN = 1.0
+REST_S_MAX = 10.0
+REST_FACTOR = 20
 """The pause after a review is REST_FACTOR times as long as the review, within these limits."""
 WARN_EVERY_S: Final = 60.0
 
@@ -33,28 +35,39 @@ class Reviews:
     def __init__(
         self, context: NodeContext, core: NodeCore, leader: LeaderCalls, devices: DevicesService
     ) -> None:
-        self._context, self._core, self._leader, self._devices = context, core, leader, devices
-        self._is_running, self._began, self._due_at, self._quiet_until = False, 0.0, 0.0, 0.0
+        self._context = context
+        self._core = core
+        self._leader = leader
+        self._devices = devices
+        self._is_running = False
+        self._began = 0.0
+        self._due_at = 0.0
+        self._quiet_until = 0.0
 
     def start_if_due(self) -> None:
-        core, now = self._core, self._context.now()
+        core = self._core
+        now = self._context.now()
         if self._is_running or now < self._due_at:
             return
-        if names := [name for name in core.namespaces if core.groups.of(name).tried]:
-            self._is_running, self._began = True, now
+        names = [name for name in core.namespaces if core.groups.of(name).tried]
+        if names:
+            self._is_running = True
+            self._began = now
             self._devices.in_task(self._review_all(names), self._end)
 
     def _end(self, _: object) -> None:
         now = self._context.now()
         rest_s = min(max(REST_S_MIN, REST_FACTOR * (now - self._began)), REST_S_MAX)
-        self._is_running, self._due_at = False, now + rest_s
+        self._is_running = False
+        self._due_at = now + rest_s
 
     async def _review_all(self, names: list[str]) -> None:
         for name in names:
             try:
                 await self._review(name)
             except HoldfastError as exc:
-                if (now := self._context.now()) >= self._quiet_until:
+                now = self._context.now()
+                if now >= self._quiet_until:
                     self._quiet_until = now + WARN_EVERY_S
                     log.warning("groups.not_reviewed namespace=%s problem=%r", name, logged_error(exc))
 

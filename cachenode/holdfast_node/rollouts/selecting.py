@@ -59,21 +59,29 @@ class Selector:
         With `names`, only those devices are read. So are those that the plan lists, unless they are many and
         only the written ones are wanted.
         """
-        self._store, self._around, self._query, self._search = around.inputs.store, around, query, search
-        self._plan, job = record.plan, record.job
+        self._store = around.inputs.store
+        self._around = around
+        self._query = query
+        self._search = search
+        self._plan = record.plan
+        job = record.job
         is_by_marks = query.only_marked and len(record.plan.devices) > LISTED_READS_MAX
         self._names = names or (() if is_by_marks else record.plan.devices)
         query.selection.CopyFrom(record.plan.selection)
         search.plan.CopyFrom(record.plan)
         search.plan.ClearField("devices")
-        search.job_id, search.state, search.created_ms = job.id, record.state, job.created_ms
+        search.job_id = job.id
+        search.state = record.state
+        search.created_ms = job.created_ms
         # Without `seals`, a node of 0.7.0 would judge documents as if they had no versions.
         search.home.CopyFrom(RolloutSearch.Home(seals=True, **self._store.home._asdict()))
         search.has_schema = around.has_schema
         self.survey, self.missing = Survey(fleet_of(record, around), query, search), list[str]()
         search.has_stood = has_passed(job.settings, record.saved)
-        self.stands, change_id = False, self.survey.fleet.change.id
-        if rule := around.inputs.groups.by_change.get(change_id):
+        self.stands = False
+        change_id = self.survey.fleet.change.id
+        rule = around.inputs.groups.by_change.get(change_id)
+        if rule:
             self.stands = any(it.id == change_id and it.state is State.STANDING for it in rule.changes)
             if search.is_forecast:
                 search.rule.CopyFrom(rule.message())
@@ -86,7 +94,9 @@ class Selector:
 
     def ranges(self) -> list[KeyRange]:
         """Returns ranges of places that can be read at the same time."""
-        return [KeyRange(b"", b"")] if self._names else self._store.ranges_of(self._plan.selection.prefix)
+        if self._names:
+            return [KeyRange(b"", b"")]
+        return self._store.ranges_of(self._plan.selection.prefix)
 
     def read(self, places: KeyRange, limit: Callable[[], int]) -> AsyncGenerator[Found]:
         """Yields the steps of the search in a range. `limit` gives the most documents for the next one."""
@@ -100,7 +110,9 @@ class Selector:
         self.survey.count(document, await self._around.inputs.supply(partial(self.survey.judgment, document)))
 
     async def _walk(self, places: KeyRange, limit: Callable[[], int]) -> AsyncGenerator[Found]:
-        store, query, around = self._store, self._query, self._around
+        store = self._store
+        query = self._query
+        around = self._around
         self._tell_shards()
         examiner = ShardSurvey(query, around.inputs.groups, around.inputs.rules)
         with Walk(store, query, examiner, places, SURVEY_KEYS) as walk:

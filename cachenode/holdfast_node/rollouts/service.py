@@ -56,7 +56,10 @@ class RolloutsService:
         group_store: Callable[[str, Call], GroupStore],
         create_namespace: Handler,
     ) -> None:
-        self._context, self._core, self._store, self._group_store = context, core, store, group_store
+        self._context = context
+        self._core = core
+        self._store = store
+        self._group_store = group_store
         self._create_namespace = create_namespace
         self._turns = WeakValueDictionary[str, asyncio.Lock]()
 
@@ -89,7 +92,8 @@ class RolloutsService:
 
     def parts_for(self, store: ClusterStore) -> tuple[ClusterStore, Records, GroupStore, Host]:
         """Returns the arguments of `Methods` for the call of a store."""
-        namespace, call = store.namespace, store.call
+        namespace = store.namespace
+        call = store.call
         records = Records(self._store(JOBS_NAMESPACE, call), namespace)
         host = Host(partial(self._prepare, call), partial(self._home, namespace), partial(self._turn, store))
         return store, records, self._group_store(namespace, call), host
@@ -114,13 +118,16 @@ class RolloutsService:
         return await Methods(*self.parts_for(store)).allow(step, inputs, rules, checked_ms)
 
     def _home(self, namespace: str) -> int:
-        if (space := self._core.namespaces.get(namespace)) is None:
+        space = self._core.namespaces.get(namespace)
+        if space is None:
             raise error(Reason.LAGGING, f"namespace {namespace} has just been created or deleted: try again")
         return space.home
 
     async def _list_all(self, request: pb.RolloutsListRequest, call: Call) -> pb.RolloutsListResponse:
-        grants, jobs = call.caller.grants("Rollouts/List"), self._store(JOBS_NAMESPACE, call)
-        if not (names := set(filter(grants.administers, self._core.namespaces))):
+        grants = call.caller.grants("Rollouts/List")
+        jobs = self._store(JOBS_NAMESPACE, call)
+        names = set(filter(grants.administers, self._core.namespaces))
+        if not names:
             return pb.RolloutsListResponse()
         stored = await read_jobs(jobs, [*PARTS, WORKERS])
         entries = (each for each in stored.entries if each.job.namespace in names)

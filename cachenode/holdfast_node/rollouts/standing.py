@@ -44,7 +44,9 @@ class Standing:
     """The standing rollouts of one namespace, during one call. Methods raise HoldfastError."""
 
     def __init__(self, namespace: str, records: Records, store: GroupStore) -> None:
-        self._namespace, self._records, self._store = namespace, records, store
+        self._namespace = namespace
+        self._records = records
+        self._store = store
 
     async def groups(self) -> Groups:
         """Returns the groups, or raises BUSY if they cannot be edited until the upgrade is finalized."""
@@ -83,7 +85,8 @@ class Standing:
         return change.state is not State.STANDING
 
     def _check_undo(self, record: Record, groups: Groups) -> None:
-        name, rule = record.job.name, groups.by_change.get(record.change_id)
+        name = record.job.name
+        rule = groups.by_change.get(record.change_id)
         if rule is None and record.stands:
             raise invalid(
                 "name",
@@ -104,9 +107,12 @@ class Standing:
         Returns None if the job has changed meanwhile. Raises BUSY while its start may be under way.
         """
         groups = await self.groups()
-        change, has_ended = _change_of(record, groups), record.state in ENDS
+        change = _change_of(record, groups)
+        has_ended = record.state in ENDS
         if change is None:
-            return groups if await self._do_without_change(record, now_ms) else None
+            if await self._do_without_change(record, now_ms):
+                return groups
+            return None
         if record.is_starting and not await self._records.finish_starts([record]):
             return None
         if change.state is State.TRYING or not has_ended:
@@ -157,17 +163,20 @@ class Standing:
     def _moved(self, groups: Groups, states: Mapping[int, State]) -> list[GroupRule]:
         edited: dict[str, GroupRule] = {}
         for change_id, state in states.items():
-            if (stored := groups.by_change.get(change_id)) is None:
+            stored = groups.by_change.get(change_id)
+            if stored is None:
                 continue
             rule = edited.get(stored.name, stored)
-            if (moved := rule.with_state(change_id, state)) is not rule:
+            moved = rule.with_state(change_id, state)
+            if moved is not rule:
                 is_back = stored.is_deleted and not moved.is_deleted
                 edited[rule.name] = self._revived(moved, groups) if is_back else moved
         return [*edited.values()]
 
     def _revived(self, rule: GroupRule, groups: Groups) -> GroupRule:
         """Returns a deleted group as the youngest, so that it counts against the limits again."""
-        if other := groups.by_selection.get(rule.selection):
+        other = groups.by_selection.get(rule.selection)
+        if other:
             advice = f"delete that one first with `holdfast group delete {other.name} -n {self._namespace}`"
             raise invalid(
                 "group", f"{rule.name} cannot return, because {other.name} has its selection: {advice}"
@@ -198,5 +207,7 @@ def _goal_for(record: Record, change: GroupChange | None) -> str:
     if change.state is State.UNDONE:
         return Goal.UNDO
     if change.state is State.ABORTED:  # an automatic abort keeps its finding until an operator acts
-        return record.goal if record.saved.get("reason") else Goal.ABORT
+        if record.saved.get("reason"):
+            return record.goal
+        return Goal.ABORT
     return Goal.RUN

@@ -101,7 +101,10 @@ class Starter:
     """Carries out one `Order`. Methods raise HoldfastError."""
 
     def __init__(self, store: Store, records: Records, standing: Standing, host: Host) -> None:
-        self._store, self._records, self._standing, self._host = store, records, standing, host
+        self._store = store
+        self._records = records
+        self._standing = standing
+        self._host = host
         self._examined: dict[Hashable, _Examined] = {}
 
     async def start(self, order: Order) -> Started:
@@ -124,7 +127,9 @@ class Starter:
             if is_stored:
                 return await self._enter(proposal)
             proposal = await self._propose(order)
-        return await self._finish(proposal) if order.is_standing else proposal
+        if order.is_standing:
+            return await self._finish(proposal)
+        return proposal
 
     # ---- checking ----
 
@@ -154,7 +159,8 @@ class Starter:
         return _Proposal(jobs, records, before, after, ties)
 
     async def _with_pending(self, groups: Groups, jobs: Jobs) -> Groups:
-        edit, now_ms = Edit(groups), self._store.now_ms
+        edit = Edit(groups)
+        now_ms = self._store.now_ms
         async for record in paced([each for each in jobs.rollouts if _is_pending(each, groups)]):
             if decoded([record]) and now_ms < record.job.settings[START_BY]:
                 with suppress(InvalidError):  # its own start will be refused
@@ -166,7 +172,8 @@ class Starter:
 
     def _unexamined(self, proposal: _Proposal) -> list[tuple[Record, list[Change], set[int]]]:
         """Returns the rollouts whose devices must be read, each with its rivals and `_Examined.rivals`."""
-        is_standing, wanted = proposal.ties is not None, []
+        is_standing = proposal.ties is not None
+        wanted = []
         others = [
             it for it in proposal.jobs.rollouts if it.is_staging and not (is_standing and it.is_standing)
         ]
@@ -254,7 +261,8 @@ class Starter:
 
     async def _without_members(self, records: Sequence[Record], groups: Groups) -> set[str]:
         """Names the rollouts that have nobody to rewrite. A device may have joined since the forecast."""
-        inputs, forecasts = self._inputs(groups), {}
+        inputs = self._inputs(groups)
+        forecasts = {}
         async for record in paced(it for it in records if it.is_active and not it.job.settings["total"]):
             forecasts[record.job.name] = Forecast(record, await self._around(inputs, record), [], None)
         try:
@@ -267,14 +275,16 @@ class Starter:
         """Finishes the start of a job that somebody has changed meanwhile."""
         while (found := await self._records.find(record.job.name)) and found.job.id == record.job.id:
             if await self._standing.align(found, self._store.now_ms) is not None:
-                record.entry, record.saved = found.entry, found.saved
+                record.entry = found.entry
+                record.saved = found.saved
                 return
 
 
 def planned(record: Record) -> pb.Rollout:
     """Returns a rollout as a dry run shows it."""
     rollout = record.message()
-    rollout.state, rollout.waits_for = "planned", ""
+    rollout.state = "planned"
+    rollout.waits_for = ""
     return rollout
 
 
@@ -290,7 +300,8 @@ def _take_over(records: Sequence[Record], earlier: Sequence[Record]) -> None:
     """Lets new records replace the jobs of an earlier attempt that have their names."""
     by_name = {each.job.name: each.entry for each in earlier}
     for record in records:
-        if (old := by_name.get(record.job.name)) is not None:
+        old = by_name.get(record.job.name)
+        if old is not None:
             job = replace(record.job, id=old.job.id, generation=old.job.generation + 1)
             record.entry = record.entry._replace(job=job, revision=old.revision)
 

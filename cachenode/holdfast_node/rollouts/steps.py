@@ -58,13 +58,16 @@ class DeviceStep(Write):
     _first_revision: int | None = None
 
     def __init__(self, request: cache.DeviceStep, allow: Allow) -> None:
-        self.request, self._allow = request, allow
+        self.request = request
+        self._allow = allow
 
     def prepare(self, found: Found, attempt: Attempt) -> None:
         self._first_revision = self._first_revision or found.revision  # before the rollout is read
         if not found.revision:
             return
-        request, inputs, rules = self.request, attempt.inputs, attempt.inputs.schema()
+        request = self.request
+        inputs = attempt.inputs
+        rules = attempt.inputs.schema()
         if inputs.groups.revision < request.groups_revision:
             raise error(
                 Reason.LAGGING, f"a shard does not have the change of rollout {request.name} yet: try again"
@@ -77,15 +80,19 @@ class DeviceStep(Write):
         if not document.key_revision:
             self._result = _GONE
             return Effect.NONE
-        fleet, has_changed = self._allowed.fleet, self._act(document, attempt.inputs)
-        judgment, mark = fleet.judgment(document), fleet.mark_in(document)
+        fleet = self._allowed.fleet
+        has_changed = self._act(document, attempt.inputs)
+        judgment = fleet.judgment(document)
+        mark = fleet.mark_in(document)
         self._result = result = cache.DeviceStepResult(outcome=judgment.outcome if judgment else "")
         if mark is not None and mark.step == self.request.step:
             result.given, result.freed = not mark.withdrawn, not mark.HasField("given_ms")
         return Effect.STORE if has_changed else Effect.NONE
 
     def _act(self, document: Document, inputs: Inputs) -> bool:
-        request, revision, (fleet, action, checked_ms) = self.request, document.key_revision, self._allowed
+        request = self.request
+        revision = document.key_revision
+        (fleet, action, checked_ms) = self._allowed
         mark = fleet.mark_in(document)
         if mark is not None and mark.step >= request.step:
             return False
@@ -102,7 +109,9 @@ class DeviceStep(Write):
 
 
 def write_of(request: cache.DeviceStep, allow: Allow) -> Write:
-    return Excuse(request, mark_id(request.id)) if request.excuses else DeviceStep(request, allow)
+    if request.excuses:
+        return Excuse(request, mark_id(request.id))
+    return DeviceStep(request, allow)
 
 
 async def run_step(
@@ -113,14 +122,16 @@ async def run_step(
     Repeating the step changes nothing, and returns the same `given`. A writer must have the rollout's rule as
     `groups` have it, or a later one.
     """
-    results, rule = [], groups.by_change.get(mark_id(request.id))
+    results = []
+    rule = groups.by_change.get(mark_id(request.id))
     for first in range(0, len(devices), size := scaled(WRITES_AT_ONCE, plan)):
         results += await gather_all(
             _write(store, device, request, rule.revision if rule else 0)
             for device in devices[first : first + size]
         )
     counts = Counter(each.outcome for each in results if each.outcome)
-    given, freed = sum(each.given for each in results), sum(each.freed for each in results)
+    given = sum(each.given for each in results)
+    freed = sum(each.freed for each in results)
     return pb.RolloutsStepResponse(given=given, freed=freed, counts=counts)
 
 

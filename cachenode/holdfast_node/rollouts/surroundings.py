@@ -46,7 +46,9 @@ class LookedUp:
 
     def __init__(self, inputs: Inputs, records: Records, own: Record, rules: str) -> None:
         """`rules` is the namespace's schema."""
-        self.inputs, self._records, self._rules = inputs, records, rules
+        self.inputs = inputs
+        self._records = records
+        self._rules = rules
         self.has_schema, self.ended = bool(rules), set[int]()
         self.namespace = own.job.namespace
         self.run: int | None = None
@@ -68,7 +70,8 @@ class LookedUp:
         return self.run
 
     def is_active(self, mark: Mark) -> bool:
-        if not (is_active := self.inputs.fetched((self, mark.id), partial(self._read_is_active, mark))):
+        is_active = self.inputs.fetched((self, mark.id), partial(self._read_is_active, mark))
+        if not is_active:
             self.ended.add(mark.id)
         return is_active
 
@@ -87,7 +90,9 @@ class Told:
         self.conditions = Conditions(rules, leave_to_caller if self.has_schema else str)
 
     def bridge_run(self) -> int:
-        return self._search.run if self._search.HasField("run") else leave_to_caller()
+        if self._search.HasField("run"):
+            return self._search.run
+        return leave_to_caller()
 
     def is_active(self, mark: Mark) -> bool:
         return False if mark.id in self._ended else leave_to_caller()

@@ -55,7 +55,8 @@ class Tally:
         self.add_figures(other.step, other.kept_bad)
 
     def add_figures(self, step: int, kept_bad: int) -> None:
-        self.step, self.kept_bad = max(self.step, step), self.kept_bad + kept_bad
+        self.step = max(self.step, step)
+        self.kept_bad = self.kept_bad + kept_bad
 
     def fields(self) -> dict[str, Any]:
         """Returns the fields that RolloutTally shares with RolloutsSurveyResponse."""
@@ -83,7 +84,8 @@ class Survey:
 
     def judgment(self, document: Document) -> Judgment | None:
         """Judges a device that the search concerns. Raises Lacking, and in a forecast also INVALID."""
-        fleet, search = self.fleet, self._search
+        fleet = self.fleet
+        search = self._search
         try:
             if search.is_forecast:
                 return self._prospect(document)
@@ -109,7 +111,8 @@ class Survey:
         return Judgment(Outcome.WAITING)
 
     def count(self, document: Document, judgment: Judgment | None) -> None:
-        tally, mark = self.tally, self.fleet.mark_in(document)
+        tally = self.tally
+        mark = self.fleet.mark_in(document)
         tally.places += mark is not None and mark.HasField("given_ms")
         if judgment is None:
             return
@@ -134,7 +137,9 @@ class ShardSurvey:
 
     def __init__(self, query: DeviceSearch, groups: Groups, rules: DeviceRules) -> None:
         """`groups` and `rules` are those of the shard."""
-        self._query, self._groups, self._rules = query, groups, rules
+        self._query = query
+        self._groups = groups
+        self._rules = rules
 
     def listed_in(self, tally: bytes) -> int:
         return len(RolloutTally.FromString(tally).devices)
@@ -147,7 +152,8 @@ class ShardSurvey:
         except DecodeError:
             raise invalid("scan.device_search", "is for nodes: call Rollouts.Survey") from None
         plans.complete(search.plan)
-        change, told = Change(search.plan, "", search.job_id), Told(search, self._rules)
+        change = Change(search.plan, "", search.job_id)
+        told = Told(search, self._rules)
         fleet = Fleet(change, search.state, search.created_ms, told, has_stood=search.has_stood)
         groups = (
             _with_rule(self._groups, GroupRule.of(search.rule)) if search.HasField("rule") else self._groups
@@ -155,16 +161,17 @@ class ShardSurvey:
         is_behind = search.plan.standing and (
             groups.revision < search.groups_revision or not groups.is_adopted
         )
-        survey, home = (
-            Survey(fleet, self._query, search),
-            Home(*(getattr(search.home, it) for it in Home._fields)),
-        )
-        left, work, examined = list[int](), 0, 0
+        survey = Survey(fleet, self._query, search)
+        home = Home(*(getattr(search.home, it) for it in Home._fields))
+        left = list[int]()
+        work = 0
+        examined = 0
         for key, value, revision, *_ in items:
             if work >= 2 * WORK_MAX or len(left) + len(survey.tally.devices) >= max(1, limit):
                 break
             examined += 1
-            if (document := document_in(key[key_offset:], value, revision, now_ms, home, groups)) is None:
+            document = document_in(key[key_offset:], value, revision, now_ms, home, groups)
+            if document is None:
                 continue
             work += (size := KEY_WORK + document.record.ByteSize())
             if survey.concerns(document):

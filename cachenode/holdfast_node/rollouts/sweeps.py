@@ -27,7 +27,8 @@ async def visit_fleet(store: Store, visit: Callable[[Document], Awaitable[None]]
             while True:
                 part = await walk.next_part(SCAN_KEYS)
                 for item in part.items:
-                    if document := document_in(item.key, item.value, item.revision, store.now_ms, store.home):
+                    document = document_in(item.key, item.value, item.revision, store.now_ms, store.home)
+                    if document:
                         await visit(document)
                 if not part.next:
                     return

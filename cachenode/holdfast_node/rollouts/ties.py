@@ -50,7 +50,8 @@ class Ties:
                 self.open.add(name)
 
     def _newly_given(self, before: Groups, name: str) -> set[Path]:
-        old, new = before.by_name.get(name), self._after.by_name[name]
+        old = before.by_name.get(name)
+        new = self._after.by_name[name]
         is_same_rank = old is not None and old.present_priority == new.present_priority
         return _given_by(new) - (_given_by(old) if old and is_same_rank else set())
 

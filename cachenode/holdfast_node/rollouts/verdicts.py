@@ -70,7 +70,11 @@ class Judge:
         `state` is the rollout's, and `values` are the plan's. `run` identifies the run of the MQTT bridge
         whose connection records are valid, or is 0 if there is none.
         """
-        self._plan, self._values, self._document, self._mark, self._run = plan, values, document, mark, run
+        self._plan = plan
+        self._values = values
+        self._document = document
+        self._mark = mark
+        self._run = run
         self._state = state
         self._record = document.record
         self._now_ms = document.now_ms - document.record.created_ms
@@ -106,7 +110,9 @@ class Judge:
         judgment = self._of_change(held)
         if judgment.outcome not in (Outcome.SUCCEEDED, Outcome.UNCHANGED):
             return judgment
-        return _without_fields(mark) if not held or _lost_fields(mark) else judgment
+        if not held or _lost_fields(mark):
+            return _without_fields(mark)
+        return judgment
 
     def _of_change(self, sent: list[Path]) -> Judgment:
         mark = self._mark
@@ -121,11 +127,9 @@ class Judge:
         of_value = next((it for path, it in objections.items() if it and self._values[path] is not None), "")
         objection = of_value or next(filter(None, objections.values()), "")
         if not mark.HasField("fetched_ms"):
-            return (
-                Judgment(Outcome.PENDING, objection)
-                if of_value
-                else self._kept(self._of_unchanged(), objection)
-            )
+            if of_value:
+                return Judgment(Outcome.PENDING, objection)
+            return self._kept(self._of_unchanged(), objection)
         of_value = of_value or self._objection_to_lost(sent)
         objection = of_value or objection
         if not mark.answered and (objection or confirmations.reported_ms(sent) < mark.fetched_ms):
@@ -146,7 +150,8 @@ class Judge:
 
     def _has_only_doubts(self, sent: list[Path]) -> bool:
         """Returns whether the device has reported the values since its fetch, but has to repeat that."""
-        confirmations, mark = self._confirmations, self._mark
+        confirmations = self._confirmations
+        mark = self._mark
         if not sent or marks.is_down(mark) or confirmations.reported_ms(sent) < mark.fetched_ms:
             return False
         agrees = all(confirmations.reports(path, self._values[path]) for path in sent)
@@ -169,7 +174,9 @@ class Judge:
     def _kept(judgment: Judgment, objection: str) -> Judgment:
         """Makes a good device KEPT if there is an objection, which says that it reports a deleted value."""
         is_good = judgment.outcome in (Outcome.SUCCEEDED, Outcome.UNCHANGED)
-        return Judgment(Outcome.KEPT, objection) if is_good and objection else judgment
+        if is_good and objection:
+            return Judgment(Outcome.KEPT, objection)
+        return judgment
 
     def _of_unchanged(self) -> Judgment:
         """Judges a device that had the values before. It may have died of them, or just be offline."""
@@ -204,9 +211,12 @@ class Judge:
 
     def _of_undo(self) -> Judgment | None:
         """Returns a device's outcome in an undo, or None if it runs no value that was taken back."""
-        mark, confirmations, objections = self._mark, self._confirmations, []
+        mark = self._mark
+        confirmations = self._confirmations
+        objections = []
         for path, value, _ in marks.restored_of(mark):
-            own, present = self._values.get(path), patches.at(confirmations.desired, path)
+            own = self._values.get(path)
+            present = patches.at(confirmations.desired, path)
             if present is not None and patches.is_identical(present, own):
                 return Judgment(Outcome.OVERRIDDEN, f"set again after the undo: {patches.where(path)}")
             wanted = [each for each in (present, value) if each is not None] or [None]
@@ -261,9 +271,8 @@ class Judge:
         soaked_ms = evidence.soak_start(self._record, self._mark) + soak_ms
         if self._mark.trial.away or not self._has_come(soaked_ms):
             return self._soaking()
-        if (until_ms := crash_signals.unwatched_until(self._mark, self._run)) and not self._has_come(
-            until_ms
-        ):
+        until_ms = crash_signals.unwatched_until(self._mark, self._run)
+        if until_ms and not self._has_come(until_ms):
             detail = "it has restarted repeatedly, and the bridge cannot tell whether that has ended"
             return self._in_doubt(self._mark.trial.calm_ms, detail)
         return self._after_soak(soaked_ms)
@@ -273,7 +282,9 @@ class Judge:
             return Judgment(Outcome.SUCCEEDED)
         if not self._must_speak:
             is_silent = self._has_come(soaked_ms + min(NEXT_CONTACT_MS, self._plan.deadline_ms))
-            return silent_since(self._now_ms - soaked_ms) if is_silent else _SOAKED
+            if is_silent:
+                return silent_since(self._now_ms - soaked_ms)
+            return _SOAKED
         if self._record.copied_report.copied_ms and not self._explains_abort:
             return _COPIED
         is_due = self._has_come(soaked_ms + self._plan.deadline_ms)
@@ -290,7 +301,8 @@ class Judge:
             return Judgment(Outcome.TRYING, "its soak time is running")
         what = "has lost its connection" if trial.away else "has restarted or connected again"
         first_sign_ms = min(trial.signs_ms, default=0)
-        detail, due_ms = f"it {what} during the soak time", first_sign_ms + self._plan.deadline_ms
+        detail = f"it {what} during the soak time"
+        due_ms = first_sign_ms + self._plan.deadline_ms
         if not self._has_come(due_ms) or not (trial.away or trial.calm_ms > due_ms):
             return Judgment(Outcome.TRYING, detail)
         if trial.grave:
@@ -304,7 +316,8 @@ class Judge:
 
     def _unreceived(self) -> Judgment | None:
         """Judges a device that may have been asleep when the bridge sent the values, or returns None."""
-        trial, connection = self._mark.trial, self._record.connection
+        trial = self._mark.trial
+        connection = self._record.connection
         if not marks.may_have_missed(self._mark):
             return None
         if trial.away:

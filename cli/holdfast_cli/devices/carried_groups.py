@@ -104,7 +104,8 @@ class ImportedGroups:
 
     def __init__(self, *, is_wanted: bool | None, dry_run: bool) -> None:
         """`is_wanted` is True for --groups, False for --no-groups, and None for neither."""
-        self._is_wanted, self._dry_run = is_wanted, dry_run
+        self._is_wanted = is_wanted
+        self._dry_run = dry_run
         self.created: list[str] = []
         self.warnings: list[str] = []
 
@@ -117,7 +118,8 @@ class ImportedGroups:
             return
         try:
             present = await client.groups.list()
-            if unknown := {*inherited} - {each.name for each in (*given, *present)}:
+            unknown = {*inherited} - {each.name for each in (*given, *present)}
+            if unknown:
                 self._warn("are neither in the files nor in the namespace", sorted(unknown))
             await self._apply(client, self._lacking(given, present))
         except HoldfastError as error:
@@ -131,7 +133,8 @@ class ImportedGroups:
     def _lacking(self, given: Iterable[Group], present: Sequence[Group]) -> list[Group]:
         by_name = {each.name: each for each in present}
         selections = {_rule_of(each).selection for each in present}
-        lacking, differing = [], []
+        lacking = []
+        differing = []
         for group in given:
             own = by_name.get(group.name)
             if own is None and _rule_of(group).selection not in selections:

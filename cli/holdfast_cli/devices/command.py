@@ -140,7 +140,8 @@ def _existing[T](value: T | None, device: str, namespace: str) -> T:
 
 async def _read_before_update(devices: Devices, device: str, *, literal: bool) -> tuple[Device | None, bool]:
     """Returns the document that is about to be patched, and whether the device is surely new."""
-    document, is_new = None, False
+    document = None
+    is_new = False
     with suppress(PermissionDeniedError):  # the caller may have only the write permission
         document = await devices.get(device)
         is_new = document is None
@@ -499,7 +500,8 @@ def retire(
     if bool(names) == (file is not None):
         raise click.UsageError("give either the names of devices, or --devices FILE")
     for name in names:
-        if error := device_name_error(name):
+        error = device_name_error(name)
+        if error:
             raise click.UsageError(error)
     listed = list(dict.fromkeys(names)) if file is None else device_lists.names_in(file, device_name_error)
     retiring.Retirement(options, namespace, listed, **flags).run(dry_run=dry_run, wait=wait)

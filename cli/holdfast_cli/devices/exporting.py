@@ -59,8 +59,12 @@ def export(
     """Writes the selected devices to a file or to stdout, and raises CommandError on failure."""
     ending = _ending_of(file)
     form = form or ("csv" if ending == ".csv" else "holdfast")
-    count, ages_ms, has_rows, titles = 0, set(), False, set[str]()
-    chosen, groups = selection_of(**selection), ExportedGroups(namespace)
+    count = 0
+    ages_ms = set()
+    has_rows = False
+    titles = set[str]()
+    chosen = selection_of(**selection)
+    groups = ExportedGroups(namespace)
 
     def render(page: Any) -> list[str]:
         nonlocal count, has_rows
@@ -146,7 +150,8 @@ async def _write_json(
         output.write("[]\n")  # an empty file would look like a failed export
         return
     output.write(last[0][:-1])
-    if exported := groups.exported():
+    exported = groups.exported()
+    if exported:
         output.write(f', "{GROUPS}": {escaped_json(json.dumps(exported, ensure_ascii=False))}')
     output.write("}\n" if as_lines else "}\n]\n")
 
@@ -173,7 +178,8 @@ def _twin(device: Json) -> Json:
         return {"$lastUpdated": moment.replace("+00:00", "Z")}
 
     for name in SECTIONS:
-        if reserved := device[name].keys() & AZURE_NAMES:
+        reserved = device[name].keys() & AZURE_NAMES
+        if reserved:
             field = f"{name}/{min(reserved)}"
             raise CommandError(f"device {shown(device['device'])}: Azure reserves the name {field}")
     properties = {
@@ -238,11 +244,13 @@ def _table_line(titles: set[str], device: Json) -> str:
 
 async def _write_table(pages: AsyncIterator[list[str]], titles: set[str], output: IO[str]) -> None:
     """Writes the devices as CSV, buffering rows in a temporary file until all columns are known."""
-    is_ascii, count = True, 0
+    is_ascii = True
+    count = 0
     with tempfile.TemporaryFile("w+", encoding="utf-8") as rows:
         async for lines in pages:
             rows.write(text := "\n".join(lines) + "\n")
-            is_ascii, count = is_ascii and text.isascii(), count + len(lines)
+            is_ascii = is_ascii and text.isascii()
+            count = count + len(lines)
         output.write("" if is_ascii else "\ufeff")  # Excel needs the BOM to read the file as UTF-8
         fields = sorted(titles - {"device", "version"})
         writer = csv.DictWriter(output, ["device", "version", *fields, *[MORE] * bool(count)])
@@ -257,4 +265,6 @@ def _title(path: str) -> str:
 
     Without quotes, an import would strip spaces and treat whatever follows a colon as the type.
     """
-    return path if path.isprintable() and ":" not in path and not path.endswith(" ") else patches.dumps(path)
+    if path.isprintable() and ":" not in path and not path.endswith(" "):
+        return path
+    return patches.dumps(path)

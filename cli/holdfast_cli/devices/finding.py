@@ -90,7 +90,9 @@ def list_devices(
         _count(options, namespace, selection, count_by, limit)
         return
     columns = _columns_of(selection)
-    rows, ages_ms, doubts = [], set(), list["Doubt"]()
+    rows = []
+    ages_ms = set()
+    doubts = list["Doubt"]()
     has_problems = selection["default_problems"]
 
     async def work(client: Client) -> None:
@@ -199,7 +201,8 @@ def watch(options: Options, prefix: str, count: int | None, file: Path | None, n
                 seen = 0
                 async for change in changes:
                     _print_change(options, change)
-                    if (seen := seen + 1) == count:
+                    seen = seen + 1
+                    if seen == count:
                         return
 
     async def work(client: Client) -> None:
@@ -217,7 +220,9 @@ def watch(options: Options, prefix: str, count: int | None, file: Path | None, n
 def _read_point(file: Path) -> str | None:
     content = read_state(file)
     try:
-        return None if content is None else str(json.loads(content)["fleet_point"])
+        if content is None:
+            return None
+        return str(json.loads(content)["fleet_point"])
     except KeyError, TypeError, ValueError:
         raise CommandError(f"{file} is not the position of a `device watch`: use another file") from None
 

@@ -50,7 +50,8 @@ from holdfast_cli.files.devices.staging import Staging
 from holdfast_cli.files.load_progress import LoadProgress
 from holdfast_cli.output import count_text, print_json, print_table
 
-PAGE_DEVICES, READING_PAGE_DEVICES = 2048, 128
+PAGE_DEVICES = 2048
+READING_PAGE_DEVICES = 128
 """The most devices in a page. Their stored documents may be far larger than the file's, so fewer are read."""
 SHOWN: Final = 10
 MISTAKES_MAX: Final = 1000
@@ -81,9 +82,13 @@ class Import:
         dry_run: bool,
         groups: bool | None = None,
     ) -> None:
-        self._options, self._namespace, self._pipeline = options, namespace, pipeline
+        self._options = options
+        self._namespace = namespace
+        self._pipeline = pipeline
         self._skipped: int = pipeline.position or 0
-        self._merge, self._overwrite, self._dry_run = merge, overwrite, dry_run
+        self._merge = merge
+        self._overwrite = overwrite
+        self._dry_run = dry_run
         self._groups = ImportedGroups(is_wanted=groups, dry_run=dry_run)
         self._sources: Sources
         self._warnings: Counter[str] = Counter()
@@ -138,7 +143,8 @@ class Import:
     # ---- reading ----
 
     def _read(self, staging: Staging) -> None:
-        sources, mistakes = self._sources, []
+        sources = self._sources
+        mistakes = []
         try:
             with LoadProgress(sources.size(), lambda: sources.bytes_read, "checking", "devices") as progress:
                 for count, entry in enumerate(sources, 1):
@@ -177,7 +183,8 @@ class Import:
                 return
             raise CommandError(f"{where}: {cause}\nNothing was imported", EXIT_REFUSED, cause)
         self._check_texts()
-        if (gone := self._deletions).fields:
+        gone = self._deletions
+        if gone.fields:
             paths = [f"{path} ({count})" for path, count in gone.paths.most_common(SHOWN)]
             option = "--merge" if self._merge else "--overwrite"
             note(
@@ -195,7 +202,8 @@ class Import:
         """
         for number, (path, count) in enumerate(self._deletions.texts.most_common()):
             change = f"{path} changes from text to a number or boolean on {count_text(count, 'device')}"
-            if column := self._sources.guessed.get(path):
+            column = self._sources.guessed.get(path)
+            if column:
                 text = (
                     f"{change}: use {column.as_kind('text')} to keep it text, or {column.as_kind('number')}"
                 )
@@ -208,7 +216,8 @@ class Import:
         for at, (request, stored) in enumerate(zip(requests, outcomes, strict=True)):
             if isinstance(stored, HoldfastError):
                 continue
-            before, after = effects.sections_of(stored.document), effects.sections_of(request.document)
+            before = effects.sections_of(stored.document)
+            after = effects.sections_of(request.document)
             if self._merge:
                 after = merging.sections_after(request, stored)
                 try:
@@ -224,7 +233,8 @@ class Import:
     # ---- writing ----
 
     def _write(self, staging: Staging) -> None:
-        total, names = staging.forms.total() - self._skipped, staging.outer_names()
+        total = staging.forms.total() - self._skipped
+        names = staging.outer_names()
         if self._skipped:
             note(f"continuing after {count_text(self._skipped, 'device')}")
         call_cluster(
@@ -285,7 +295,8 @@ class Import:
             outcomes = await merging.merge(client, requests, dry_run=self._dry_run)
         else:
             for request in requests:
-                request.overwrite, request.dry_run = self._overwrite, self._dry_run
+                request.overwrite = self._overwrite
+                request.dry_run = self._dry_run
             outcomes = [*map(merging.outcome_of, await call_many_devices(client, requests))]
         for request, outcome in zip(requests, outcomes, strict=True):
             if type(outcome) is str:
@@ -377,13 +388,18 @@ class Import:
 
 async def _pages(staging: Staging, skipped: int, page_size: Callable[[], int]) -> AsyncIterator[Page]:
     """Yields the staged devices after the first ones. A position is the number of devices before it."""
-    items, size, count, total = [], 0, page_size(), staging.forms.total()
+    items = []
+    size = 0
+    count = page_size()
+    total = staging.forms.total()
     for position, item in enumerate(islice(staging, skipped, None), skipped + 1):
         items.append(item)
         size += item[1].ByteSize()
         if len(items) == count or size >= PAGE_BYTES or position == total:
             yield Page(items, position)
-            items, size, count = [], 0, page_size()
+            items = []
+            size = 0
+            count = page_size()
 
 
 def _some(names: list[str], count: int) -> str:
@@ -398,7 +414,9 @@ def _mistake_lines(mistakes: list[tuple[str, str]]) -> list[str]:
     places: dict[str, list[str]] = {}
     for place, text in mistakes:
         places.setdefault(text, []).append(place)
-    least, lines, more = "at least " * (len(mistakes) == MISTAKES_MAX), [], len(mistakes)
+    least = "at least " * (len(mistakes) == MISTAKES_MAX)
+    lines = []
+    more = len(mistakes)
     for text, (first, *others) in islice(places.items(), SHOWN):
         again = f" (and in {least}{count_text(len(others), 'more place')})" if others else ""
         lines.append(f"{first}: {text}{again}")

@@ -59,7 +59,8 @@ async def merge(
     outcomes: list[Outcome] = [""] * len(requests)
     left = list(range(len(requests)))
     for _ in range(ATTEMPTS):
-        writes, trials = {}, set()
+        writes = {}
+        trials = set()
         for at, stored in zip(left, await read(client, [requests[at] for at in left]), strict=True):
             if isinstance(stored, HoldfastError):
                 outcomes[at] = stored
@@ -77,7 +78,8 @@ async def merge(
             outcomes[at] = "merged" if is_accepted_trial else outcome_of(response)
             if outcomes[at] == "kept" and type(response) is pb.DevicesImportResponse:
                 outcomes[at] = error(Reason.CONDITION_FAILED, "another writer created it during the import")
-        if not (left := [at for at in writes if isinstance(outcomes[at], ConditionFailedError)]):
+        left = [at for at in writes if isinstance(outcomes[at], ConditionFailedError)]
+        if not left:
             break
     return outcomes
 
@@ -106,13 +108,15 @@ def _write_of(request: pb.DevicesImportRequest, stored: pb.DevicesGetResponse, d
             getattr(new.document, name).json = patches.dumps(values)
         return new
     texts: dict[str, Any] = effects.changes(before, after)
-    given, row = request.document, None
+    given = request.document
+    row = None
     if given.HasField("row_version"):
         is_known = (
             stored.document.HasField("row_version") and stored.document.row_version == given.row_version
         )
         if texts or not is_known:
-            texts, row = {"desired": "{}"} | texts, pb.DeviceRow(version=given.row_version)
+            texts = {"desired": "{}"} | texts
+            row = pb.DeviceRow(version=given.row_version)
     if not texts:
         return None
     revision = max(getattr(stored.document, name).revision for name in texts)

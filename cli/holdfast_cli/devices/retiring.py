@@ -63,7 +63,9 @@ class Retired:
 def _some(names: Iterable[str]) -> str:
     listed = [repr(name) for name in names]
     shown = ", ".join(listed[:NAMES_SHOWN])
-    return f"{shown} and {len(listed) - NAMES_SHOWN} more" if len(listed) > NAMES_SHOWN else shown
+    if len(listed) > NAMES_SHOWN:
+        return f"{shown} and {len(listed) - NAMES_SHOWN} more"
+    return shown
 
 
 def _refusal(why: str) -> CommandError:
@@ -163,7 +165,8 @@ class Retirement:
                 " enable` first. If it connects only through MQTT, add --bridges-only"
             )
         for name in self._names:
-            if (thing := self._thing_of(name)) not in self._retired:
+            thing = self._thing_of(name)
+            if thing not in self._retired:
                 raise _refusal(
                     f"{name!r} is a named shadow, which the MQTT bridge serves until {thing!r} is revoked:"
                     f" retire that, or run `holdfast device delete {shlex.quote(name)} -n {self._namespace}`"
@@ -188,8 +191,10 @@ class Retirement:
 
     def _check_unowned(self, job: Job) -> None:
         """Refuses the devices that a follow job keeps from being deleted."""
-        table, prefix = job.settings.get("table", ""), job.settings.get("prefix", "")
-        if owned := [name for name in self._with_rows if name.startswith(prefix)]:
+        table = job.settings.get("table", "")
+        prefix = job.settings.get("prefix", "")
+        owned = [name for name in self._with_rows if name.startswith(prefix)]
+        if owned:
             raise _refusal(
                 f"namespace {self._namespace} follows the table {printable(table)}, which has a row for"
                 f" {_some(owned)}: delete the row, and then run this command again. To lock a device out"
@@ -235,7 +240,8 @@ class Retirement:
                 await admin.revoke_certificate(revocation_of(each.device, bridges_only=not self._is_enforced))
 
     async def _until_enforced(self, client: Client) -> None:
-        admin, clock = admin_of(client), asyncio.get_running_loop().time
+        admin = admin_of(client)
+        clock = asyncio.get_running_loop().time
         deadline = clock() + self._options.timeout_s
         while behind := (await admin.get_access(access_pb2.GetAccessRequest())).nodes_behind:
             if clock() >= deadline:

@@ -19,7 +19,8 @@ class _Notes(logging.Handler):
 @contextmanager
 def noting_scans() -> Iterator[None]:
     """Prints as notes what the SDK logs about scans in the block."""
-    log, handler = logging.getLogger("holdfast.devices.scans"), _Notes()
+    log = logging.getLogger("holdfast.devices.scans")
+    handler = _Notes()
     level = log.level
     log.setLevel(logging.INFO)
     log.addHandler(handler)

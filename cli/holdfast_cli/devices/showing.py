@@ -16,7 +16,9 @@ if TYPE_CHECKING:
 
 CELL_CHARS_MAX = 60
 SECTIONS = ("desired", "reported", "labels")
-_REMOVED, _UNCONFIRMED, _UNKNOWN = "removed but still reported", "unconfirmed", "unknown"
+_REMOVED = "removed but still reported"
+_UNCONFIRMED = "unconfirmed"
+_UNKNOWN = "unknown"
 _EXPLANATIONS = {
     _REMOVED: "it may still run the old value",
     _UNCONFIRMED: "it may run a deleted value, or went down during a soak time",
@@ -39,7 +41,9 @@ def labels(device: Device) -> str:
 def _unconfirmed(device: Device) -> dict[str, list[patches.Path]]:
     """Returns the fields that may be out of sync although the delta lacks them, by their kind."""
     kinds: dict[str, list[patches.Path]] = {kind: [] for kind in _EXPLANATIONS}
-    delta, desired, reported = patches.fields(device.delta), dict(device.desired), dict(device.reported)
+    delta = patches.fields(device.delta)
+    desired = dict(device.desired)
+    reported = dict(device.reported)
     for pointer in dict.fromkeys([*device.unconfirmed, *device.unverified]):
         path = patches.path_of(pointer)
         if path in delta:
@@ -90,7 +94,9 @@ def connection_lines(device: Device) -> list[str]:
 
 def part(device: Device, root: str) -> Any:
     """Returns the part of a device that a path starting with `root` refers to."""
-    return vars(device.connection) if root == "connection" else getattr(device, root)
+    if root == "connection":
+        return vars(device.connection)
+    return getattr(device, root)
 
 
 def fields(device: Device) -> Fields:
@@ -135,7 +141,8 @@ def _source_text(source: Fields) -> str:
     text = " ".join(filter(None, (kind, source.get(kind))))
     if kind == "none":
         text = "withheld" if "problem" in source else "covered"
-    if default := source.get("default"):
+    default = source.get("default")
+    if default:
         text += f" (group {default['group']}: {cell(default['value'])})"
     return patches.printable(text)
 
@@ -179,9 +186,12 @@ def print_device(device: Device) -> None:
         click.echo(f"row refused: {patches.printable(device.refused_row)} (it keeps its earlier settings)")
     for kind, paths in _unconfirmed(device).items():
         click.echo(f"{kind}: {', '.join(map(patches.where, paths))} ({_EXPLANATIONS[kind]})")
-    desired, reported = patches.fields(device.desired), patches.fields(device.reported)
-    verdicts, sources = _verdicts(device), _sources(device)
-    stamps, rows = device.reported.stamps | device.desired.stamps, []
+    desired = patches.fields(device.desired)
+    reported = patches.fields(device.reported)
+    verdicts = _verdicts(device)
+    sources = _sources(device)
+    stamps = device.reported.stamps | device.desired.stamps
+    rows = []
     for path in sorted({*reported, *map(patches.path_of, sources)}):
         revision, time_ms = stamps.get(pointer := patches.pointer(path), ("", 0))
         values = cell(desired.get(path)), cell(reported.get(path))

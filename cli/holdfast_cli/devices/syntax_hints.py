@@ -23,7 +23,9 @@ from holdfast_cli.lazy import asyncio
 if TYPE_CHECKING:
     from holdfast.devices import Devices
 
-SEARCH_S, MEMBERS_MAX, WARNINGS_MAX = 2.0, 3, 3
+SEARCH_S = 2.0
+MEMBERS_MAX = 3
+WARNINGS_MAX = 3
 """Limits on the search time for a pattern, the names looked up from a list, and the warnings."""
 
 _LITERAL = "If you mean exactly this name, add --literal"
@@ -84,7 +86,8 @@ def checked_patch(
         sections = new.keys() & {"desired", "reported"}
         is_field = is_argument and len(sections) == 1 and "device" not in new
         _refuse_document({name: new[name] for name in new if not (is_field and name in sections)})
-        if bookkeeping := [name for name in _BOOKKEEPING if name in new]:
+        bookkeeping = [name for name in _BOOKKEEPING if name in new]
+        if bookkeeping:
             note(f"left out: {' and '.join(bookkeeping)}, which Azure adds to a section")
             patch = {name: value for name, value in patch.items() if name not in bookkeeping}
     warnings = [
@@ -113,11 +116,13 @@ def warn_of_fields(documents: Iterable[patches.Json]) -> None:
 def _field_warnings(path: patches.Path, patch: patches.Json, current: patches.Json) -> Iterator[str]:
     """Yields the reasons why a field of the patch may be unintended."""
     known = _known_levels(current, path)
-    old, given = patches.at(dict(current), path[:known]), patches.at(patch, path[:known])
+    old = patches.at(dict(current), path[:known])
+    given = patches.at(patch, path[:known])
     if KINDS[type(old)] != KINDS[type(given)]:
         yield f"{quoted(path[:known])} changes from {KINDS[type(old)]} to {KINDS[type(given)]}"
     elif known < len(path):
-        if advice := _right_spelling(path, current, may_be_new=True):
+        advice = _right_spelling(path, current, may_be_new=True)
+        if advice:
             yield f"{quoted(path)} is a new field; to change what the device has: {advice}"
         elif alike := [name for name in old if name.casefold() == path[known].casefold()]:
             yield f"{path[known]!r} is a new field beside {alike[0]!r}"
@@ -174,7 +179,8 @@ def check_missing(path: patches.Path, current: patches.Json) -> None:
 
 def _refuse_foreign_syntax(path: patches.Path, current: patches.Json) -> None:
     """Raises click.UsageError if a path to set appears to use another tool's syntax."""
-    known, meant = _known_levels(current, path), _other_reading(path)
+    known = _known_levels(current, path)
+    meant = _other_reading(path)
     if not known and (inner := _within_section(meant)) and inner != meant:
         raise click.UsageError(
             f"{quoted(path)}: a PATH begins inside the section, so write {quoted(inner)}. `device set`"
@@ -201,7 +207,9 @@ def _right_spelling(path: patches.Path, current: patches.Json, *, may_be_new: bo
     if isinstance(value, list) and (known < len(meant) or "[]" in path[-1]):
         return f"{quoted(meant[:known])} is an array, which is set and deleted as a whole"
     goes_deeper = may_be_new and known > _known_levels(current, path) and isinstance(value, dict)
-    return f"write {quoted(meant)}" if known and (known == len(meant) or goes_deeper) else ""
+    if known and (known == len(meant) or goes_deeper):
+        return f"write {quoted(meant)}"
+    return ""
 
 
 def _other_reading(path: patches.Path) -> patches.Path:
@@ -248,7 +256,8 @@ async def check_new_device(devices: Devices, name: str) -> None:
     """Refuses or warns about a new device name that looks like a setting, a pattern or a list."""
     if _SETTING.fullmatch(name):
         raise click.UsageError(f"{name!r} looks like a setting: name the device first. {_LITERAL}")
-    if (other := await _meant_device(devices, name)) is not None:
+    other = await _meant_device(devices, name)
+    if other is not None:
         raise click.UsageError(
             f"there is no device {name!r}, and a name is not a pattern or list: name one device, such as"
             f" {shlex.quote(patches.printable(other))}, or change many with `rollout start`."
@@ -274,7 +283,8 @@ async def _meant_device(devices: Devices, name: str) -> str | None:
             existing = [str(each) for each in members if await devices.get(each)]
             if existing and ("," in name or existing == members):  # "hall lamp" may exist beside "hall"
                 return existing[0]
-            if wildcard := _WILDCARD.search(name):
+            wildcard = _WILDCARD.search(name)
+            if wildcard:
                 pattern = re.sub(r"\.\*|\{.+\}", "*", name)
                 async for each in devices.list(name[: wildcard.start()]):
                     if fnmatchcase(each.name, pattern):

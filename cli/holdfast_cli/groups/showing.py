@@ -115,7 +115,8 @@ def print_differences(differences: Sequence[Difference], unchanged: int) -> None
 
 
 def _title(difference: Difference) -> str:
-    rollout, group = difference.rollout, difference.after or difference.before
+    rollout = difference.rollout
+    group = difference.after or difference.before
     sign = "-" if difference.after is None else "+" if difference.before is None else "~"
     selection = f" ({_selection_text(group) or '--all'})" if group else ""
     pace = "at once" if rollout.stands else f"{rollout.limit} first"
@@ -124,7 +125,8 @@ def _title(difference: Difference) -> str:
 
 
 def _changes(difference: Difference) -> Iterator[str]:
-    before, after = difference.before, difference.after
+    before = difference.before
+    after = difference.after
     if after and after.priority != (before.priority if before else 0):
         yield f"priority {f'{before.priority} -> ' if before else ''}{after.priority}"
     old, new = (patches.fields(each.values) if each else {} for each in (before, after))
@@ -155,7 +157,8 @@ def print_prospects(namespace: str, differences: Sequence[Difference], *, dry_ru
     standing = sum(each.rollout.stands for each in differences)
     if any(each.stands for each in running):
         note(f"the change of {count_text(standing, 'group')} {STANDS}")
-    if staged := sum(not each.stands for each in running):
+    staged = sum(not each.stands for each in running)
+    if staged:
         note(f"the change of {count_text(staged, 'group')} counts once a worker has seen its stages pass")
     if running:
         note(running[0].problem or f"to follow the rollouts, run `holdfast rollout status -n {namespace}`")
@@ -166,5 +169,6 @@ def print_prospects(namespace: str, differences: Sequence[Difference], *, dry_ru
         note("the documents of all members are up to date")
     deleted = [each for each in differences if each.after is None]
     if deleted:
-        name, rollout = deleted[0].name, deleted[0].rollout.name
+        name = deleted[0].name
+        rollout = deleted[0].rollout.name
         note(f"`holdfast rollout undo {rollout} -n {namespace}` brings group {name} back")

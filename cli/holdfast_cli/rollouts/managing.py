@@ -57,7 +57,8 @@ async def list_rollouts(options: Options, namespace: str) -> None:
     empty = f"namespace {namespace} has no rollouts"
     print_rows(options, rollouts, _COLUMNS, dataclasses.asdict, document=document, empty=empty)
     for each in rollouts:
-        if why := each.problem or (each.state == "aborted" and each.reason):
+        why = each.problem or (each.state == "aborted" and each.reason)
+        if why:
             note(f"{each.name}: {why}")
 
 
@@ -93,12 +94,15 @@ async def change(options: Options, namespace: str, name: str, action: str) -> No
     showing.print_rollout(options, rollout, more)
     if kept and not options.is_json:
         _print_not_restored(options, rollout, kept)
-    if refused := sum(each.outcome == "refused" for each in kept):
+    refused = sum(each.outcome == "refused" for each in kept)
+    if refused:
         advice = "change the schema, and undo it again"
         raise CommandError(f"the earlier values of {count_text(refused, 'device')} are refused: {advice}")
-    if silent := sum(each.outcome == Outcome.SILENT for each in kept):
+    silent = sum(each.outcome == Outcome.SILENT for each in kept)
+    if silent:
         note(f"{count_text(silent, 'device')} last reported the earlier values, but went silent")
-    if left := sum(each.verdict in (BAD, UNKNOWN) for each in kept) - silent:
+    left = sum(each.verdict in (BAD, UNKNOWN) for each in kept) - silent
+    if left:
         raise CommandError(
             f"{count_text(left, 'device')} may still run the values of rollout {name}. An offline device"
             " gets its earlier values when it returns:"
@@ -120,7 +124,9 @@ async def excuse(options: Options, namespace: str, name: str, devices: Sequence[
 
 
 def _standing_text(rollout: Rollout) -> str:
-    name, namespace, group = rollout.name, rollout.namespace, rollout.plan["group"] or rollout.name
+    name = rollout.name
+    namespace = rollout.namespace
+    group = rollout.plan["group"] or rollout.name
     return (
         f"nothing was changed, because rollout {name} already stands."
         f" `holdfast rollout undo {name} -n {namespace}` takes its change back,"

@@ -83,7 +83,8 @@ def counts_text(rollout: Rollout) -> str:
 
 
 def _devices_text(rollout: Rollout) -> str:
-    if not (total := sum(rollout.counts.values())):
+    total = sum(rollout.counts.values())
+    if not total:
         return "0"
     is_final = rollout.state in ENDS and not rollout.recounted
     return f"{total}{' at its end' if is_final else ''}: {counts_text(rollout)}"
@@ -91,7 +92,8 @@ def _devices_text(rollout: Rollout) -> str:
 
 def group_text(rollout: Rollout) -> str:
     """Says for whom the change of a group counts now, with or without a worker, or returns "" for others."""
-    name, priority = rollout.plan["group"], rollout.plan["priority"]
+    name = rollout.plan["group"]
+    priority = rollout.plan["priority"]
     if not name:
         return ""
     if rollout.state == "standing" and (refused := rollout.counts.get("refused")):

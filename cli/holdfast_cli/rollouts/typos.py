@@ -17,7 +17,8 @@ from holdfast_cli.output import count_text
 if TYPE_CHECKING:
     from holdfast.devices import Device, Devices
 
-SAMPLE_DEVICES, SEARCH_S = 100, 5.0
+SAMPLE_DEVICES = 100
+SEARCH_S = 5.0
 
 
 async def warn(

@@ -63,10 +63,13 @@ async def until_settled(client: Client, name: str) -> Rollout:
     Short outages do not end the wait.
     """
     clock = asyncio.get_running_loop().time
-    worked_at, printed_at, printed = clock(), clock(), ""
+    worked_at = clock()
+    printed_at = clock()
+    printed = ""
     while True:
         try:
-            if (rollout := await client.rollouts.get(name)).is_settled:
+            rollout = await client.rollouts.get(name)
+            if rollout.is_settled:
                 return rollout
             progress = (
                 f"{rollout.state} {name}: {showing.counts_text(rollout)}. It waits for {rollout.waits_for}"
@@ -83,6 +86,7 @@ async def until_settled(client: Client, name: str) -> Rollout:
         if clock() > worked_at + max(STUCK_S, client.timeout_s):
             raise CommandError(f"rollout {name} is stored, but makes no progress: {text}", EXIT_UNKNOWN)
         if clock() > printed_at + PROGRESS_INTERVAL_S and text != printed:
-            printed_at, printed = clock(), text
+            printed_at = clock()
+            printed = text
             note(text)
         await asyncio.sleep(POLL_S)

@@ -24,7 +24,8 @@ async def call(client: Any, request: Any, timeout_s: float | None, *, is_start: 
     if not isinstance(client._backend, Session):
         raise invalid("client", "a fake has no worker, so it has no rollouts or groups: use `holdfast dev`")
     request.namespace = client.namespace
-    rpc, data = rpc_of(request), request.SerializeToString()
+    rpc = rpc_of(request)
+    data = request.SerializeToString()
     limit_s = client._timeout(timeout_s)
     answer = await unary.call(
         client._backend,

@@ -202,7 +202,8 @@ class Rollouts:
             outcomes: The verdicts, such as "bad", or outcomes to select. By default all devices are returned.
             timeout_s: The timeout for each page. Defaults to the client's timeout.
         """
-        wanted, place = texts_of(outcomes, "outcomes") or list(VERDICTS), b""
+        wanted = texts_of(outcomes, "outcomes") or list(VERDICTS)
+        place = b""
         binding = Binding()
         while True:
             request = pb.RolloutsSurveyRequest(name=text(name, "name"), outcomes=wanted, page=place)
@@ -210,7 +211,8 @@ class Rollouts:
                 page = await self._call(request, timeout_s)
             for each in page.devices:
                 yield device_of(each)
-            if not (place := page.next):
+            place = page.next
+            if not place:
                 return
 
     async def _change(
@@ -232,7 +234,9 @@ def _was_taken_back(rollout: Rollout) -> bool:
 
 def _unless_empty(chosen: DeviceSelection, all_devices: bool) -> DeviceSelection | None:
     """Leaves out a selection that is empty by mistake. Before finalizing, nodes take it for all devices."""
-    return chosen if flag(all_devices, "all_devices") or chosen.ListFields() else None
+    if flag(all_devices, "all_devices") or chosen.ListFields():
+        return chosen
+    return None
 
 
 def _names(devices: Iterable[str] | None) -> list[str]:

@@ -90,7 +90,8 @@ def device_of(message: pb.RolloutDevice) -> RolloutDevice:
 
 
 def rollout_of(message: pb.Rollout) -> Rollout:
-    plan, chosen = message.plan, message.plan.selection
+    plan = message.plan
+    chosen = message.plan.selection
     names = ("growth", "rate", "soak_ms", "deadline_ms", "max_failures_percent", "heard_again", "standing")
     settings = {name: getattr(plan, name) for name in (plan.WhichOneof("canary"), *names) if name}
     settings["mute_firmware"] = plan.mute_firmware

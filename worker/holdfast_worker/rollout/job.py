@@ -71,7 +71,9 @@ class Rollout:
     """Drives a rollout for one attempt of its job."""
 
     def __init__(self, run: Run, cluster: Cluster) -> None:
-        self._run, self._cluster, self._admin = run, cluster, cluster.admin
+        self._run = run
+        self._cluster = cluster
+        self._admin = cluster.admin
         self._settings = run.settings(Settings)
         counts = self._settings.counts
         passed_over = {name: count for name, count in counts.items() if name == Outcome.OVERRIDDEN}
@@ -83,7 +85,8 @@ class Rollout:
             what = "its plan or state is damaged"
             raise StoppedError(f"{what}: {error}. Delete the job", logged=what) from None
         self._clock = asyncio.get_running_loop().time
-        self._pace, self._give_at = Pace(self._plan, self._clock), 0.0
+        self._pace = Pace(self._plan, self._clock)
+        self._give_at = 0.0
         self._must_count_refusals, self._refusals_stage = False, 0  # the last stage that has counted them
         self._counting: Slots = run.shared.setdefault((Slots, "counting", run.job.namespace), Slots())
         self._giving: Slots = run.shared.setdefault((Slots, "giving", run.job.namespace), Slots())
@@ -163,7 +166,8 @@ class Rollout:
             actions = dict.fromkeys(Vacancy, Action.REFILL)
         tally = await self._count(rest_factor, actions, only_marked=True)
         if tally.stands:  # the job's state is older than the rule, as after a restore
-            state.passed, state.problem = True, ""
+            state.passed = True
+            state.problem = ""
             return
         decide(tried := copy.copy(state), self._plan, self._settings, tally)
         # Perhaps nobody is waiting any more. Or somebody is again, for a change that no device has kept.
@@ -189,30 +193,36 @@ class Rollout:
 
     async def _give(self, capacity: int) -> None:
         state = self._state
-        size, rank_max = min(capacity, self._batch_size), state.next_search(self._settings)
+        size = min(capacity, self._batch_size)
+        rank_max = state.next_search(self._settings)
         if self._search is None or self._searched != (state.stage, state.search, state.page):
             self._search = Search(await self._ranges(), state.page)
-        search, survey = self._search, partial(self._survey, [Outcome.WAITING], rank_max=rank_max)
+        search = self._search
+        survey = partial(self._survey, [Outcome.WAITING], rank_max=rank_max)
         pages = await search.next_pages(size, survey)
         has_refusals = any(page.counts.get(Outcome.REFUSED) for page in pages)
         if has_refusals and self._refusals_stage != state.stage:  # they may be enough to abort
-            self._must_count_refusals, self._refusals_stage = True, state.stage
-            self._search, self._pace.count_at = None, 0.0
+            self._must_count_refusals = True
+            self._refusals_stage = state.stage
+            self._search = None
+            self._pace.count_at = 0.0
             return
         state.page = search.page
         if search.is_over:
-            self._search, state.search = None, state.search + 1
+            self._search = None
+            state.search = state.search + 1
         self._searched = state.stage, state.search, state.page
-        if devices := [each.device for each in devices_in(pages)]:
+        devices = [each.device for each in devices_in(pages)]
+        if devices:
             state.news_ms = state.enough_ms = 0
             is_fast = size == BATCH_MAX and capacity >= 2 * size  # so the next step follows at once
             async with search.looking_ahead(size, survey) if is_fast else nullcontext():
                 await self._step(Action.GIVE, devices)
 
     async def _ranges(self) -> list[KeyRange]:
-        return (
-            [EVERYWHERE] if self._plan.devices else await self._cluster.ranges_of(self._plan.selection.prefix)
-        )
+        if self._plan.devices:
+            return [EVERYWHERE]
+        return await self._cluster.ranges_of(self._plan.selection.prefix)
 
     async def _end(self, ended: str, actions: Actions) -> None:
         state = self._state
@@ -226,12 +236,14 @@ class Rollout:
             await asyncio.sleep(self._pace.count_at - self._clock())
             await self._count(REST_FACTOR, {}, only_marked=only_marked)
         state.passed = self._has_stood
-        state.ended, state.generation = ended, self._run.job.generation
+        state.ended = ended
+        state.generation = self._run.job.generation
         await self._save()
 
     async def _count(self, rest_factor: int, actions: Actions, *, only_marked: bool = False) -> Tally:
         """Counts the devices by outcome, and applies `actions` to those with a matching outcome."""
-        state, freed = self._state, self._state.freed
+        state = self._state
+        freed = self._state.freed
         totals = await self._visit(actions, only_marked=only_marked)
         unmarked = None if only_marked else totals.unmarked
         if not self._has_stood:
@@ -256,7 +268,8 @@ class Rollout:
         search, totals = Search([EVERYWHERE], b""), Totals()  # one page is usually enough
         survey = partial(self._survey, actions, only_marked=only_marked)
         is_paced = actions is _REWRITE and self._is_running
-        due_at, limit = self._count_due_at(actions), self._batch_size if is_paced else BATCH_MAX
+        due_at = self._count_due_at(actions)
+        limit = self._batch_size if is_paced else BATCH_MAX
         while not search.is_over:
             async with self._counting.one(due_at):
                 began = self._clock()  # the wait for a slot must not prolong the pause after the count
@@ -269,7 +282,8 @@ class Rollout:
             if actions is _REWRITE:
                 self._show_rewritten(totals)
             # A survey also lists the devices whose verdict has the name of a wanted outcome.
-            if listed := [each for each in devices_in(pages) if each.outcome in actions]:
+            listed = [each for each in devices_in(pages) if each.outcome in actions]
+            if listed:
                 if is_paced:
                     await self._wait_for_rate(len(listed))  # here it holds no slot
                 async with self._counting.one(due_at := self._count_due_at(actions)):
@@ -279,7 +293,8 @@ class Rollout:
 
     def _show_rewritten(self, totals: Totals) -> None:
         """Counts as waiting all devices that the pass has not reached. The next step saves that."""
-        state, counts = self._state, Counter(totals.counts)
+        state = self._state
+        counts = Counter(totals.counts)
         counts[Outcome.WAITING] += max(0, (state.devices or self._settings.total) - counts.total())
         state.counts = {str(outcome): count for outcome, count in (+counts).items()}
 
@@ -299,7 +314,8 @@ class Rollout:
         """Applies to each device the action for its outcome, and returns the counts of their new outcomes."""
         counts = Counter[str]()
         for action in dict.fromkeys(actions.values()):
-            if names := [each.device for each in devices if actions[each.outcome] is action]:
+            names = [each.device for each in devices if actions[each.outcome] is action]
+            if names:
                 counts.update(await self._step(action, names))
         return counts
 
@@ -308,7 +324,9 @@ class Rollout:
     ) -> RolloutsSurveyResponse:
         job = self._run.job
         request = RolloutsSurveyRequest(namespace=job.namespace, name=job.name, outcomes=outcomes, **fields)
-        request.limit, request.page, request.until = limit, places.start, places.end
+        request.limit = limit
+        request.page = places.start
+        request.until = places.end
         return await self._admin.rollouts_survey(request, timeout_s=CALL_S)
 
     async def _step(self, action: Action, devices: list[str]) -> Mapping[str, int]:
@@ -319,12 +337,15 @@ class Rollout:
         state = self._state
         if action is Action.GIVE:
             await self._wait_for_rate(len(devices))
-        state.step, state.action, state.batch = state.step + 1, action.value, devices
+        state.step = state.step + 1
+        state.action = action.value
+        state.batch = devices
         await self._save()
         return await self._finish_step()
 
     async def _finish_step(self) -> Mapping[str, int]:
-        state, job = self._state, self._run.job
+        state = self._state
+        job = self._run.job
         request = RolloutsStepRequest(namespace=job.namespace, name=job.name, id=job.id, step=state.step)
         done = await self._admin.rollouts_step(request, timeout_s=CALL_S)
         if state.action == Action.GIVE:
@@ -339,7 +360,8 @@ class Rollout:
         return dict(done.counts)
 
     async def _save(self) -> None:
-        if (saved := msgspec.to_builtins(self._state)) != self._run.state:
+        saved = msgspec.to_builtins(self._state)
+        if saved != self._run.state:
             await self._run.save(saved)
         self._report()
 
@@ -349,9 +371,11 @@ class Rollout:
             self._run.report(doing="taking the change back", done=None, total=None)
             return
         total = sum(state.counts.values()) or self._settings.total  # devices come and go
-        doing, done = f"stage {state.stage}", state.counts.get(Outcome.SUCCEEDED, 0)
+        doing = f"stage {state.stage}"
+        done = state.counts.get(Outcome.SUCCEEDED, 0)
         if self._has_stood:
-            doing, done = "rewriting the members", max(0, total - state.counts.get(Outcome.WAITING, 0))
+            doing = "rewriting the members"
+            done = max(0, total - state.counts.get(Outcome.WAITING, 0))
         self._run.report(doing=state.ended or doing, done=done, total=total)
 
 

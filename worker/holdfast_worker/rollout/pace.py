@@ -7,9 +7,12 @@ from typing import Final
 
 from holdfast.v1.rollouts_pb2 import RolloutPlan
 
-REST_S_MIN, REST_S_MAX = 0.25, 2.0
+REST_S_MIN = 0.25
+REST_S_MAX = 2.0
 """The bounds of the pause between two counts of a small fleet."""
-REST_FACTOR, WRITING_REST_FACTOR, IDLE_REST_FACTOR = 2, 5, 9
+REST_FACTOR = 2
+WRITING_REST_FACTOR = 5
+IDLE_REST_FACTOR = 9
 """The minimum pause between two counts, as a multiple of the time that the last count took.
 
 A rollout is idle if it lacks answers, which may last for days.
@@ -36,7 +39,8 @@ class Pace:
 
     def rest_after(self, busy_s: float, rest_factor: int, *, is_whole: bool) -> None:
         """Starts the pause after a count that took `busy_s`, and that covered all devices if `is_whole`."""
-        now, rest_s = self._clock(), min(self._spare_s, max(REST_S_MAX, IDLE_REST_FACTOR * busy_s))
+        now = self._clock()
+        rest_s = min(self._spare_s, max(REST_S_MAX, IDLE_REST_FACTOR * busy_s))
         self.count_at = now + max(REST_S_MIN, rest_s, rest_factor * busy_s)
         if is_whole:
             self.check_at = now + max(CHECK_S, CHECK_REST_FACTOR * busy_s)

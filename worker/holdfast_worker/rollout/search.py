@@ -42,7 +42,8 @@ class Search:
 
     async def next_pages(self, count: int, survey: Survey) -> list[RolloutsSurveyResponse]:
         """Returns a page from each of a few shards. Together they list up to `count` devices."""
-        ahead, self._ahead = self._ahead, None
+        ahead = self._ahead
+        self._ahead = None
         pages = ahead[1] if ahead and ahead[0] == count else await self._read(count, survey)
         rests = [KeyRange(page.next, places.end) for page, places in zip(pages, self._left, strict=False)]
         self._left[: len(pages)] = [rest for rest in rests if rest.start and not rest.is_empty()]
@@ -82,7 +83,8 @@ class Totals:
     def __init__(self) -> None:
         self.counts, self.unmarked = Counter[str](), Counter[str]()
         self.kept_bad = self.began_ms = self.ended_ms = self.places = 0
-        self.busy_s, self.stands = 0.0, False
+        self.busy_s = 0.0
+        self.stands = False
 
     def add(self, pages: Sequence[RolloutsSurveyResponse], busy_s: float) -> None:
         self.busy_s += busy_s

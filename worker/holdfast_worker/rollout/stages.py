@@ -123,7 +123,9 @@ class State(Struct, kw_only=True):
     @property
     def capacity(self) -> int:
         """How many more devices may receive the change now, in the rollout's current stage."""
-        return max(0, self.limit - self.places) if self.search < SEARCHES else 0
+        if self.search < SEARCHES:
+            return max(0, self.limit - self.places)
+        return 0
 
     def next_search(self, settings: Settings) -> int:
         """Returns the highest device rank to select in the stage's next search for devices.
@@ -159,7 +161,9 @@ class State(Struct, kw_only=True):
     def search_again(self) -> None:
         """Repeats the searches of the stage, if they are finished."""
         if self.search >= SEARCHES:
-            self.search, self.page, self.has_searched_again = 0, b"", False
+            self.search = 0
+            self.page = b""
+            self.has_searched_again = False
 
     def complete(self, counts: Counter[str], unmarked: Counter[str] | None, settings: Settings) -> None:
         """Adds to a count the devices that it has left out.
@@ -256,7 +260,8 @@ def _judge_stage(state: State, plan: RolloutPlan, tally: Tally) -> None:
     has_places = state.places < state.limit
     is_last = not tally.counts[Outcome.WAITING] or (has_places and state.has_searched_again)
     if has_places and not is_last:
-        state.search, state.has_searched_again = 0, True
+        state.search = 0
+        state.has_searched_again = True
     elif not _has_passed(state, plan, tally, is_last=is_last):
         return
     elif tally.counts[Outcome.TRYING]:
@@ -296,7 +301,8 @@ def _after_stage(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool
     else:
         state.stage += 1
         state.limit = min(_allowed(plan, tally.answered), math.ceil(state.limit * plan.growth))
-        state.search, state.page = 0, b""
+        state.search = 0
+        state.page = b""
         state.lead_before = tally.lead
         state.deleted_before = tally.counts[DELETED]
 
