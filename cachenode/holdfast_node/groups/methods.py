@@ -46,7 +46,8 @@ class GroupMethods:
         if not (request.groups or request.prune):  # that is how the SDK asks whether groups work yet
             await self._standing.groups()
             return pb.GroupsApplyResponse()
-        differences = await _differences(await self._starter.start(order), dry_run=request.dry_run)
+        started = await self._starter.start(order)
+        differences = await _differences(started, dry_run=request.dry_run)
         differences += [await self._under_way(rule) for rule in order.under_way]
         differing = {each.name for each in differences}
         return pb.GroupsApplyResponse(
@@ -65,7 +66,8 @@ class GroupMethods:
     async def delete(self, request: pb.GroupsDeleteRequest) -> pb.GroupsDeleteResponse:
         _check_group_name(request.name)
         started = await self._starter.start(Deleting(request, self._store, self._host.home()))
-        return pb.GroupsDeleteResponse(difference=(await _differences(started, dry_run=request.dry_run))[0])
+        differences = await _differences(started, dry_run=request.dry_run)
+        return pb.GroupsDeleteResponse(difference=differences[0])
 
 
 def _check_group_name(name: str) -> None:
@@ -79,7 +81,7 @@ async def _differences(started: Started, *, dry_run: bool) -> Differences:
 
 def _difference(started: Started, record: Record, *, dry_run: bool) -> pb.DeviceGroupDifference:
     name = record.plan.group
-    rule = started.after.by_name.get(record.plan.group)
+    rule = started.after.by_name.get(name)
     if started.before is not None:
         before = started.before.by_name.get(name)
     else:

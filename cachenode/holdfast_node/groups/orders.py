@@ -68,11 +68,14 @@ class _GroupOrder:
         self._now_ms = store.now_ms
         self._home = home
         self._request_id = request.request_id or system.random_bytes(16).hex()
-        self._content, self._earlier_names = _digest_of(request), dict[str, str]()
+        self._content = _digest_of(request)
+        self._earlier_names: dict[str, str] = {}
 
     def earlier(self, jobs: Jobs) -> list[Record]:
         own = (each for each in jobs.rollouts if each.job.settings.get("request_id") == self._request_id)
-        records = [] if self.dry_run else [each for each in decoded(own) if each.plan.standing]
+        records = []
+        if not self.dry_run:
+            records = [each for each in decoded(own) if each.plan.standing]
         other = next((it for it in records if it.job.settings.get(CONTENT) != self._content), None)
         if other:
             why = f"was used for another request, which has started rollout {other.job.name}"
@@ -115,7 +118,8 @@ class Applying(_GroupOrder):
 
     def __init__(self, request: pb.GroupsApplyRequest, store: Store, home: int) -> None:
         super().__init__(request, store, home)
-        self._request, self._values = request, dict[str, Json]()
+        self._request = request
+        self._values: dict[str, Json] = {}
         self.under_way: list[GroupRule] = []
 
     async def check(self) -> None:
@@ -146,13 +150,16 @@ class Applying(_GroupOrder):
 
     async def records(self, jobs: Jobs, groups: Groups, expected: Groups, /) -> list[Record]:
         """The deletions come first, so that a new group can have the selection of one of them."""
-        _check_is_settled(expected.by_name if self._request.prune else self._values, groups, expected)
         request = self._request
+        assert len(self._values) == len(request.groups), "`check` comes first"
+        affected = expected.by_name if request.prune else self._values
+        _check_is_settled(affected, groups, expected)
         names = self._names(jobs, groups)
         self.under_way = []
-        pruned: Iterable[GroupRule] = groups.live if request.prune else ()
-        pruned = (rule for rule in pruned if rule.name not in self._values)
-        records = [self._deletion(rule, request.stages, names) async for rule in paced(pruned)]
+        records = []
+        if request.prune:
+            pruned = (rule for rule in groups.live if rule.name not in self._values)
+            records = [self._deletion(rule, request.stages, names) async for rule in paced(pruned)]
         async for group in paced(request.groups):
             patch = self._patch(group, groups.by_name.get(group.name))
             if patch is not None:

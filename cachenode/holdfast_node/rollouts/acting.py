@@ -36,7 +36,9 @@ def _give(fleet: Fleet, document: Document, mark: Mark | None, step: int) -> boo
     draft = fleet.draft(document)
     if not draft.fields:
         return False
-    group = document.groups.by_change[change.id].name if change.plan.standing else ""
+    group = ""
+    if change.plan.standing:
+        group = document.groups.by_change[change.id].name
     change.give(document, draft, step, group)
     return True
 

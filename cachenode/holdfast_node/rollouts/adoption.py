@@ -60,7 +60,7 @@ async def _standing(jobs: ClusterStore, prefix: str = "") -> dict[str, list[Reco
 
 
 class Adoption:
-    """Adopts the groups of all namespaces while this node leads the placement group."""
+    """Adopts the groups of all namespaces while this node is the placement leader."""
 
     def __init__(
         self, context: NodeContext, core: NodeCore, leader: LeaderCalls, devices: DevicesService
@@ -69,7 +69,8 @@ class Adoption:
         self._core = core
         self._leader = leader
         self._devices = devices
-        self._is_running, self._quiet_until = False, context.now() + WARN_EVERY_S
+        self._is_running = False
+        self._quiet_until = context.now() + WARN_EVERY_S
         core.leader_chores.append(self._start)
         context.old_groups = _OldGroups(context, core, devices).of
 
@@ -88,13 +89,17 @@ class Adoption:
     # ---- at the placement leader ----
 
     def _start(self) -> None:
-        if not self._is_running and self._core.level >= SAFE_DEFAULTS_LEVEL and (names := self._waiting()):
+        if self._is_running or self._core.level < SAFE_DEFAULTS_LEVEL:
+            return
+        names = self._waiting()
+        if names:
             self._is_running = True
             self._devices.in_task(self._adopt_all(names), self._end)
 
     def _end(self, outcome: object) -> None:
         """After a failure, the next report starts it again."""
-        self._is_running, now = False, self._context.now()
+        self._is_running = False
+        now = self._context.now()
         if not isinstance(outcome, HoldfastError):
             self._quiet_until = now + WARN_EVERY_S
         elif now >= self._quiet_until:
@@ -130,7 +135,8 @@ class Adoption:
         room = CLUSTER_BYTES_MAX - sum(each.size for each in leading.state.groups.values())
         kept = old_jobs.fitting(records, min(BYTES_MAX, room))
         command = SetGroups(name, old_jobs.groups_of(kept), if_revision=revision)
-        if (await self._leader.propose(leading, command, dry_run=False)).changed and records:
+        proposal = await self._leader.propose(leading, command, dry_run=False)
+        if proposal.changed and records:
             level = logging.INFO if len(kept) == len(records) else logging.WARNING
             text = "groups.adopted namespace=%s rollouts=%d left_out=%d"
             log.log(level, text, name, len(kept), len(records) - len(kept))
@@ -138,12 +144,16 @@ class Adoption:
     async def _leading_if_due(self, name: str) -> Leading | None:
         """A restore may have yet to bring the namespace's jobs."""
         leading = await self._leader.confirmed(self._devices.own_store(name).call)
-        if leading is None or (space := leading.state.namespaces.get(name)) is None:
+        if leading is None:
+            return None
+        space = leading.state.namespaces.get(name)
+        if space is None:
             return None
         restore = leading.state.access.get(RESTORE)
         is_restored = restore and (restore.whole_cluster or {name, JOBS_NAMESPACE} & {*restore.namespaces})
-        is_due = not (is_restored or space.mirror.is_copy or leading.state.groups_of(name).is_adopted)
-        return leading if is_due else None
+        if is_restored or space.mirror.is_copy or leading.state.groups_of(name).is_adopted:
+            return None
+        return leading
 
     # ---- finalizing ----
 
@@ -157,8 +167,9 @@ class Adoption:
             with suppress(HoldfastError):  # the call then names what is down, or adopts the groups later
                 standing = await _standing(self._devices.own_store(JOBS_NAMESPACE))
         names = [name for name in self._waiting() if standing.get(name)]
-        for name in names if self._core.level < SAFE_DEFAULTS_LEVEL else ():
-            _check_size(name, standing[name])
+        if self._core.level < SAFE_DEFAULTS_LEVEL:
+            for name in names:
+                _check_size(name, standing[name])
         response = await proceed(request, call)
         for name in names:
             await self._until_adopted(name, call)
@@ -201,7 +212,9 @@ class _OldGroups:
         self._core = core
         self._devices = devices
         self._known: dict[str, Groups] | None = None
-        self._read_at, self._is_reading, self._has_read = 0.0, False, asyncio.Event()
+        self._read_at = 0.0
+        self._is_reading = False
+        self._has_read = asyncio.Event()
 
     def of(self, namespace: str) -> Groups:
         """Raises Lacking if what it knows is too old."""
@@ -221,7 +234,8 @@ class _OldGroups:
         with suppress(TimeoutError):
             async with asyncio.timeout(READ_S):
                 await self._has_read.wait()
-        self._known, self._read_at = self._known or {}, self._context.now()
+        self._known = self._known or {}
+        self._read_at = self._context.now()
 
     async def _read(self) -> None:
         known = {}
@@ -233,5 +247,7 @@ class _OldGroups:
         self._known = known
 
     def _end(self, _: object) -> None:
-        self._known, self._read_at, self._is_reading = self._known or {}, self._context.now(), False
+        self._known = self._known or {}
+        self._read_at = self._context.now()
+        self._is_reading = False
         self._has_read.set()

@@ -41,11 +41,12 @@ def draft_of_trial(change: Change, rule: GroupRule, document: Document, conditio
     if len(paths) < len(change.values):
         composition = with_fields(paths)
     given = {path: patches.at(composition.desired, path) for path in paths}
-    # A removed value is kept only to recognise it in the device's reports.
-    fields = [
-        Field(at, len(at), None if it is not None else patches.at(settings.before, at))
-        for at, it in given.items()
-    ]
+    fields = []
+    for path, value in given.items():
+        removed_value = None
+        if value is None:  # a removed value is kept only to recognise it in the device's reports
+            removed_value = patches.at(settings.before, path)
+        fields.append(Field(path, len(path), removed_value))
     return draft_of(document, settings, composition, fields, given)
 
 

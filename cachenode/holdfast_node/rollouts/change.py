@@ -73,9 +73,12 @@ class Change:
     """
 
     def __init__(self, plan: pb.RolloutPlan, name: str, job_id: str) -> None:
-        self.plan, self.name, self.id = plan, name, mark_id(job_id)
+        self.plan = plan
+        self.name = name
+        self.id = mark_id(job_id)
         self.values = patches.fields(patches.loads(plan.desired))
-        self._selection, self._names = Selection(plan.selection), frozenset(plan.devices)
+        self._selection = Selection(plan.selection)
+        self._names = frozenset(plan.devices)
 
     def selects(self, document: Document) -> bool:
         is_named = not self._names or document.device in self._names
@@ -123,13 +126,17 @@ class Change:
         fields = draft.fields[:]
         mark = Mark(id=self.id, name=self.name, step=step, group=group, unchanged=draft.is_unchanged)
         mark.given_ms = document.now_ms - document.record.created_ms
-        mark.listen_ms = (2 * plan.deadline_ms + plan.soak_ms) * plan.heard_again
+        mark.listen_ms = 0
+        if plan.heard_again:
+            mark.listen_ms = 2 * plan.deadline_ms + plan.soak_ms
         mark.trial.CopyFrom(DeviceRecord.Trial(soak_ms=plan.soak_ms, is_mute=plan.mute_firmware))
         for path in draft.doubted:
             marks.add_doubt(document.record, fields, path)
         marks.store_fields(mark, fields)
-        if not group and (fallbacks := self._fallbacks(document, draft)):
-            mark.fallbacks = patches.dumps([*fallbacks.items()])
+        if not group:
+            fallbacks = self._fallbacks(document, draft)
+            if fallbacks:
+                mark.fallbacks = patches.dumps([*fallbacks.items()])
         draft.settings.add_mark(mark)
         draft.settings.store(draft.composition, again=draft.again)
         if draft.is_unchanged:
@@ -161,7 +168,8 @@ class Change:
         settings = Settings(document, conditions)
 
         def without(fallbacks: dict[Path, Any], *, makes_way: bool = False) -> Rebuilt:
-            (stack := layers.Stack(document, settings.own, mark)).remove(fallbacks)
+            stack = layers.Stack(document, settings.own, mark)
+            stack.remove(fallbacks)
             composition = settings.compose(
                 stack.own(), held=stack.held(), fallbacks=fallbacks, makes_way=makes_way
             )
@@ -169,7 +177,10 @@ class Change:
             check_unless_broken(conditions.schema(), settings.before, composition.desired)
             return Rebuilt(settings, composition, stack)
 
-        if mark.HasField("fetched_ms") and (fallbacks := _trusted(document, marks.fallbacks_of(mark))):
+        fallbacks = {}
+        if mark.HasField("fetched_ms"):
+            fallbacks = _trusted(document, marks.fallbacks_of(mark))
+        if fallbacks:
             with suppress(InvalidError):  # the device then keeps the rollout's value, and its verdict says so
                 return without(fallbacks)
         with suppress(InvalidError):
@@ -195,11 +206,13 @@ class Change:
         settings, composition, stack = self.restored(document, mark, conditions)
         changed = self._to_confirm(mark, held, composition.desired)
         stack.save()
-        mark.fields, mark.step = fields, step  # `withdraw` decides which of them stay
+        mark.fields = fields  # `withdraw` decides which of them stay
+        mark.step = step
         withdrawal.withdraw(document, mark, self.values, held, changed)
         if mark.restored_ms:
             mark.trial.soak_ms = undo_soak_ms(self.plan)
-        if settings.store(composition) and not mark.restored:
+        has_changed = settings.store(composition)
+        if has_changed and not mark.restored:
             document.record_unsent()
 
     def _to_confirm(self, mark: Mark, held: list[Path], desired: Json) -> list[Restored]:
@@ -235,7 +248,8 @@ def draft_of(
     doubted = [path for path in lacking if _is_reported(stated, path, given[path])]
     doubted += [path for path in deleted if patches.at(stated, path) is None]
     again = [path for path in lacking if path in same]
-    return Draft(settings, composition, fields, again, not (lacking or deleted), doubted)
+    is_unchanged = not (lacking or deleted)
+    return Draft(settings, composition, fields, again, is_unchanged, doubted)
 
 
 def check_unless_broken(text: str, before: Json, after: Json) -> None:
@@ -251,8 +265,10 @@ def check_unless_broken(text: str, before: Json, after: Json) -> None:
 
 def _trusted(document: Document, fallbacks: dict[Path, Any]) -> dict[Path, Any]:
     """Filters out fallbacks that may be the value of another rollout that was taken back."""
+    if not fallbacks:
+        return {}
     doubted: list[Path] = []
-    for mark in document.record.marks[:] if fallbacks else ():
+    for mark in document.record.marks[:]:
         doubted += [each.path for each in marks.restored_of(mark) if each.value is None]
         doubted += marks.paths_of(mark, Holder.LATER_ROLLOUT)
     return {path: it for path, it in fallbacks.items() if not any(marks.overlap(path, at) for at in doubted)}

@@ -98,7 +98,9 @@ class Fleet:
         if document.groups.is_adopted:
             return judgment
         # Until the upgrade is finalized, the worker may not know these outcomes, so it is made to wait.
-        return judgment._replace(outcome=Outcome.KEPT if is_undone else Outcome.TRYING)
+        if is_undone:
+            return judgment._replace(outcome=Outcome.KEPT)
+        return judgment._replace(outcome=Outcome.TRYING)
 
     def _judgment(self, document: Document, *, must_prove: bool) -> Judgment | None:
         change = self.change
@@ -134,16 +136,16 @@ class Fleet:
         if not draft.fields:
             return OVERRIDDEN
         is_partial = len(draft.fields) < len(self.change.values)
-        return Judgment(Outcome.UNCHANGED if draft.is_unchanged else Outcome.WAITING, is_partial=is_partial)
+        outcome = Outcome.UNCHANGED if draft.is_unchanged else Outcome.WAITING
+        return Judgment(outcome, is_partial=is_partial)
 
     def trial(self, document: Document, mark: Mark) -> Judgment | None:
         """Judges a device by its mark alone. Returns None if the document is damaged."""
         run = self.around.bridge_run() if document.record.connection.run else 0
         values = self.change.values
         try:
-            if (
-                mark.group and not mark.withdrawn and None in values.values()
-            ):  # it may uncover a lower default
+            is_trying_group = mark.group and not mark.withdrawn
+            if is_trying_group and None in values.values():  # a removal may uncover a lower default
                 desired = document.values("desired")
                 values = {at: patches.at(desired, at) if it is None else it for at, it in values.items()}
             return Judge(self.change.plan, self.state, values, document, mark, run).judgment()
@@ -158,16 +160,16 @@ class Fleet:
         if has_change or (is_ranked and rank_of(document, self.began_ms) > rank_max):
             return None
         judgment = self.judgment(document, must_prove=is_ranked)
-        if judgment is None or (
-            is_ranked and rank_of(document, self.began_ms, judgment.is_partial) > rank_max
-        ):
+        if judgment is None:
+            return None
+        if is_ranked and rank_of(document, self.began_ms, judgment.is_partial) > rank_max:
             return None
         if judgment.outcome in (Outcome.WAITING, Outcome.REFUSED):
             return judgment
         return None
 
     def vacancy(self, document: Document) -> Vacancy | None:
-        """Returns why a device holds a place in a stage but not the change, if it does."""
+        """Returns why a device holds a slot in a stage but not the change, if it does."""
         mark = self.mark_in(document)
         if mark is None or not mark.HasField("given_ms"):
             return None
@@ -175,7 +177,9 @@ class Fleet:
         if not (was_sent or marks.paths_of(mark)):
             return Vacancy.VACANT
         is_unharmed = (mark.has_run or mark.unchanged) and not (mark.trial.grave or mark.trial.signs_ms)
-        judgment = self.trial(document, mark) if mark.group and is_unharmed else None
+        if not (mark.group and is_unharmed):
+            return None
+        judgment = self.trial(document, mark)
         if judgment and judgment.outcome is Outcome.OVERRIDDEN:
             return Vacancy.SPENT
         return None
@@ -190,5 +194,7 @@ class Fleet:
 
 
 def is_served(mark: Mark) -> bool:
-    """A member that has lost a candidate and its place may try it later, as no own value is at stake."""
-    return not mark.withdrawn and (not mark.group or mark.HasField("given_ms") or bool(marks.paths_of(mark)))
+    """A member that has lost a candidate and its slot may try it later, as no own value is at stake."""
+    if mark.withdrawn:
+        return False
+    return not mark.group or mark.HasField("given_ms") or bool(marks.paths_of(mark))

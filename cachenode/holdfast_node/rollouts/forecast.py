@@ -67,8 +67,10 @@ class Forecast:
         await visit_all(selector.ranges(), examine)
         missing = selector.missing
         if missing:
-            more = f", nor {len(missing) - NAMED_MAX} more of the list" * (len(missing) > NAMED_MAX)
-            raise invalid("devices", f"there is no device {', '.join(map(repr, missing[:NAMED_MAX]))}{more}")
+            named = ", ".join(map(repr, missing[:NAMED_MAX]))
+            if len(missing) > NAMED_MAX:
+                named += f", nor {len(missing) - NAMED_MAX} more of the list"
+            raise invalid("devices", f"there is no device {named}")
         if not self.counts and not self.plan.standing:
             advice = f"try the selection with `holdfast device list -n {self._namespace}`"
             raise invalid("selection", f"matches no device: check the namespace, and {advice}")
@@ -80,7 +82,8 @@ class Forecast:
         for rival in self._rivals:
             if rival.selects(document):
                 path = selector.survey.fleet.change.shared_path(rival.values)
-                raise overlap_error(self._namespace, rival.name, path or (), document.device)
+                assert path is not None, "a rival sets a common field"
+                raise overlap_error(self._namespace, rival.name, path, document.device)
         if self._ties:
             self._ties.check_member(self.plan.group, document)
         try:
@@ -88,15 +91,19 @@ class Forecast:
         except InvalidError as exc:
             if exc.field == "overlap":
                 raise
-            group = f" of group {self.plan.group}" * self.plan.standing
-            message = f"{exc.message} (for device {document.device!r}{group}, and perhaps others)"
+            whom = f"device {document.device!r}"
+            if self.plan.standing:
+                whom += f" of group {self.plan.group}"
+            message = f"{exc.message} (for {whom}, and perhaps others)"
             raise error(Reason.INVALID, message, field=exc.field) from None
 
 
 async def run_forecasts(store: Store, forecasts: Sequence[Forecast]) -> None:
     """Examines the devices of rollouts. Only those that change groups come several at a time."""
     try:
-        wide = await _wide_ones(store, forecasts) if len(forecasts) > WIDE_SEARCHES_MAX else {}
+        wide = {}
+        if len(forecasts) > WIDE_SEARCHES_MAX:
+            wide = await _wide_ones(store, forecasts)
         if len(wide) > WIDE_SEARCHES_MAX:
             await _count_in_one_pass(store, wide)
             forecasts = [each for each in forecasts if each.plan.group not in wide]

@@ -47,7 +47,8 @@ class Edit:
     """An edit of a namespace's rules that has not been stored. Methods raise INVALID."""
 
     def __init__(self, groups: Groups) -> None:
-        self._groups, self._edited = groups, dict[str, GroupRule]()
+        self._groups = groups
+        self._edited: dict[str, GroupRule] = {}
         self._names = {selection: rule.name for selection, rule in groups.by_selection.items()}
 
     @property
@@ -126,7 +127,10 @@ def _check_fields(record: Record, rule: GroupRule, change: GroupChange) -> None:
     paths = PathSet(rule.fields_of(change))
     tried = tried_changes(rule)
     for other in tried:
-        if other.id != change.id and (path := next(filter(paths.overlaps, rule.fields_of(other)), None)):
+        if other.id == change.id:
+            continue
+        path = next(filter(paths.overlaps, rule.fields_of(other)), None)
+        if path:
             raise is_being_tried(record.job.namespace, rule, other, patches.where(path))
     passed = after_passing(rule, tried)
     verb = f"would give group {rule.name}"

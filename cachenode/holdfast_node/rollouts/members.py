@@ -41,7 +41,8 @@ class Member:
         self._state = state
         self.document = document
         self._around = around
-        self._judge, self.settings = judge, Settings(document, around.conditions)
+        self._judge = judge
+        self.settings = Settings(document, around.conditions)
         self._rule = document.groups.by_change.get(change.id)
         self.group = self._rule.name if self._rule else change.plan.group
         self.mark = marks.find(document, change.id)
@@ -64,14 +65,18 @@ class Member:
             return False
         if self._state is State.UNDONE or marks.is_new(mark):
             return True
-        trial = self._judge(self.document, mark) if marks.may_have_missed(mark) else None
+        if not marks.may_have_missed(mark):
+            return False
+        trial = self._judge(self.document, mark)
         return trial is not None and trial.outcome is not Outcome.FAILED
 
     def prospect(self) -> Judgment:
         """Judges a member before the change is stored. Raises INVALID if it does not fit."""
         settings = self.settings
         rule = self._rule
-        size = len(self.document.record.desired.json) + (rule.size if rule else 0)
+        size = len(self.document.record.desired.json)
+        if rule is not None:
+            size += rule.size
         if rule is not None and (self._around.has_schema or size > SMALL_CHARS):
             check_fit(self._change, rule, settings, settings.compose(settings.own), self._around.conditions)
         return _NOT_REWRITTEN
@@ -82,15 +87,32 @@ class Member:
         if composition is not None and (self.loses_trial() or not self._is_stored(composition)):
             return _NOT_REWRITTEN
         withheld = composition.withheld(self.group) if composition else ""
-        mark = self.mark if self.mark is not None and self.mark.HasField("given_ms") else None
+        mark = self._given_mark()
         is_selected = self._change.selects(self.document)
         if self._state is State.STANDING:
-            trial = self._of_trial(mark) if mark else None
-            return trial or (self._of_change(withheld) if is_selected else None)
+            return self._of_standing(mark, withheld, is_selected=is_selected)
         if mark is not None and (marks.restored_of(mark) or not (has_stood and is_selected)):
             return self._judge(self.document, mark)
         if not is_selected:
             return None
+        return self._of_taken_back(withheld, began_ms, has_stood=has_stood)
+
+    def _given_mark(self) -> Mark | None:
+        """Returns the mark if the device has a slot in a stage."""
+        if self.mark is not None and self.mark.HasField("given_ms"):
+            return self.mark
+        return None
+
+    def _of_standing(self, mark: Mark | None, withheld: str, *, is_selected: bool) -> Judgment | None:
+        if mark is not None:
+            trial = self._of_trial(mark)
+            if trial is not None:
+                return trial
+        if not is_selected:
+            return None
+        return self._of_change(withheld)
+
+    def _of_taken_back(self, withheld: str, began_ms: int, *, has_stood: bool) -> Judgment:
         if self._state is State.ABORTED or not has_stood:
             return Judgment(Outcome.WAITING)
         if withheld:
@@ -125,7 +147,9 @@ class Member:
     def _of_trial(self, mark: Mark) -> Judgment | None:
         """Returns the outcome of the device's trial, unless another value has outdated it."""
         held = set(marks.paths_of(mark))
-        trial = self._judge(self.document, mark) if held <= set(self._decided()) else None
+        if not held <= set(self._decided()):
+            return None
+        trial = self._judge(self.document, mark)
         if trial is None or mark.withdrawn:
             return None
         if held or trial.outcome in (Outcome.TRYING, Outcome.FAILED):
@@ -144,9 +168,8 @@ class Member:
         objection = next(filter(None, objections), "") or self._left_over(decided)
         if objection:
             return Judgment(Outcome.PENDING, objection)
-        return self._unproven(confirmations.reported_ms(decided), self._change.plan.soak_ms) or Judgment(
-            Outcome.SUCCEEDED
-        )
+        unproven = self._unproven(confirmations.reported_ms(decided), self._change.plan.soak_ms)
+        return unproven or Judgment(Outcome.SUCCEEDED)
 
     def _unproven(self, since_ms: int, soak_ms: int) -> Judgment | None:
         """Judges a device whose soak began at this time. Returns None if it was heard after its end."""
@@ -212,8 +235,7 @@ class Member:
         present = patches.at(self.settings.before, path)
         value = self._change.values[path]
         if present is not None:
-            is_same = patches.is_identical(present, value)
-            if is_same:
+            if patches.is_identical(present, value):
                 return ""
             return Confirmations(self.document.record).objection(path, present)
         if value is None or not patches.agrees(value, patches.at(self.document.values("reported"), path)):
@@ -228,8 +250,10 @@ class Member:
 
 def state_in(rule: GroupRule | None, change: Change, job_state: str) -> State:
     """Returns the state of a group's change. If the rule has forgotten it, the rollout's state tells."""
-    if rule is not None and (found := rule.find(change.id)) is not None:
-        return found.state
+    if rule is not None:
+        found = rule.find(change.id)
+        if found is not None:
+            return found.state
     if job_state in ("undoing", "undone"):
         return State.UNDONE
     if job_state in ("aborting", "aborted"):

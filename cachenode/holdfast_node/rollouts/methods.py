@@ -50,19 +50,24 @@ class Methods:
 
     async def _own(self, name: str) -> Record:
         """Returns the rollout, or raises CONDITION_FAILED if it began in another namespace of this name."""
-        while (record := await self._records.get(name)).job.home != (home := self._host.home()):
+        while True:
+            record = await self._records.get(name)
+            home = self._host.home()
+            if record.job.home == home:
+                return record
             if not await homes.belongs(record, self._store, home):
                 raise homes.other_home(record.job)
             await self._records.set_home(record, home)
-        return record
 
     async def _aligned(self, name: str) -> tuple[Record, Groups]:
         """Returns the rollout, and the groups by which its devices are judged."""
-        while (record := await self._own(name)).plan.standing:
+        while True:
+            record = await self._own(name)
+            if not record.plan.standing:
+                return record, self._store.groups
             groups = await self._standing.align(record, self._store.now_ms)
             if groups is not None:
                 return record, groups
-        return record, self._store.groups
 
     async def _shown(self, record: Record) -> pb.Rollout:
         rollout = record.message()
@@ -78,7 +83,9 @@ class Methods:
         (record,) = started.records
         if started.before is None:
             return pb.RolloutsStartResponse(rollout=await self._shown(record))
-        return pb.RolloutsStartResponse(rollout=planned(record) if request.dry_run else record.message())
+        if request.dry_run:
+            return pb.RolloutsStartResponse(rollout=planned(record))
+        return pb.RolloutsStartResponse(rollout=record.message())
 
     async def get(self, request: pb.RolloutsGetRequest) -> pb.RolloutsGetResponse:
         rollout = await self._shown(await self._records.get(request.name))
@@ -95,10 +102,12 @@ class Methods:
                 why = f"another rollout has the name {request.name} now: look at it first"
                 raise error(Reason.CONDITION_FAILED, why, field="if_created_ms")
             goal, is_paused = _wanted(record, request.action)
-            if record.plan.standing and goal != Goal.RUN and not await self._standing.end(record, goal):
-                rollout = await self._shown(record)
-                rollout.stands = True
-                return pb.RolloutsChangeResponse(rollout=rollout)
+            if record.plan.standing and goal != Goal.RUN:
+                has_ended = await self._standing.end(record, goal)
+                if not has_ended:
+                    rollout = await self._shown(record)
+                    rollout.stands = True
+                    return pb.RolloutsChangeResponse(rollout=rollout)
             is_stuck = bool(await self._records.problem(record))
             is_new = (goal, is_paused) != (record.goal, record.job.paused)
             must_write = is_new or is_stuck or record.state == "undone"
@@ -158,7 +167,8 @@ class Methods:
     async def _selector(self, request: pb.RolloutsSurveyRequest) -> Selector:
         inputs = Inputs(self._store)
         record, inputs.groups = await self._aligned(request.name)
-        around = LookedUp(inputs, self._records, record, await inputs.supply(inputs.schema))
+        schema_text = await inputs.supply(inputs.schema)
+        around = LookedUp(inputs, self._records, record, schema_text)
         query = DeviceSearch(marks=[record.change_id], only_marked=request.only_marked)
         rank_max = request.rank_max if request.HasField("rank_max") else None
         search = RolloutSearch(outcomes=sorted(set(request.outcomes)), rank_max=rank_max)

@@ -32,7 +32,8 @@ def complete(plan: pb.RolloutPlan) -> None:
     for name, (default, lowest, highest) in _NUMBERS.items():
         if not plan.HasField(name):  # type: ignore[arg-type]  # the stub wants a literal
             setattr(plan, name, default)
-        if not lowest <= (given := getattr(plan, name)) <= highest:
+        given = getattr(plan, name)
+        if not lowest <= given <= highest:
             raise invalid(name, f"must be from {lowest:.12g} to {highest:.12g}, not {given:.12g}")
     if plan.WhichOneof("canary") is None:
         plan.canary_percent = 1
@@ -44,9 +45,8 @@ def complete(plan: pb.RolloutPlan) -> None:
     Selection(plan.selection)
     _check_values(plan)
     chosen = plan.selection
-    if plan.standing and (
-        plan.devices or chosen.where or chosen.differs or chosen.silent_ms or chosen.default_problems
-    ):
+    has_conditions = chosen.where or chosen.differs or chosen.silent_ms or chosen.default_problems
+    if plan.standing and (plan.devices or has_conditions):
         why = "a device could join the group by what it reports, and receive the group's settings"
         raise invalid("standing", f"selects only by prefix and labels. With conditions, {why}")
     if not plan.standing and (plan.group or plan.HasField("priority")):

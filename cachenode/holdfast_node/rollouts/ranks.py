@@ -27,9 +27,15 @@ def rank_of(document: Document, began_ms: int, is_partial: bool = False) -> int:
     rank never rises.
     """
     heard_ms = document.heard_ms
-    age = (max(0, began_ms - heard_ms) // MINUTE_MS).bit_length() if heard_ms else NEVER_HEARD
-    age = min(age + PARTIAL_AGES * is_partial, NEVER_HEARD)
-    return age * RANKS_PER_AGE + zlib.crc32(f"{document.device} {began_ms}".encode()) % RANKS_PER_AGE
+    age = NEVER_HEARD
+    if heard_ms:
+        silent_minutes = max(0, began_ms - heard_ms) // MINUTE_MS
+        age = silent_minutes.bit_length()
+    if is_partial:
+        age += PARTIAL_AGES
+    age = min(age, NEVER_HEARD)
+    within_age = zlib.crc32(f"{document.device} {began_ms}".encode()) % RANKS_PER_AGE
+    return age * RANKS_PER_AGE + within_age
 
 
 def cuts_of(ranks: Counter[int], canary: int) -> list[int]:

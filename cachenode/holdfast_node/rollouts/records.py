@@ -171,7 +171,8 @@ class Record:
 
         `by_rank` counts the devices that are waiting for the change, by rank.
         """
-        canary = plans.canary_size(self.plan, total := counts.total())
+        total = counts.total()
+        canary = plans.canary_size(self.plan, total)
         cuts = ranks.cuts_of(by_rank, canary)
         self.job.settings.update(total=total, counts=dict(counts), canary=canary, cuts=cuts)
         _check_size(self.job.settings | {"goal": Goal.ABORT})  # the longest goal
@@ -201,7 +202,10 @@ def _job_problem(entry: Entry, workers: Sequence[Worker]) -> str:
         return f"its job is paused: run `holdfast job resume {entry.job.path}`"
     if entry.latest and entry.latest.problem:
         return patches.printable(entry.latest.problem)
-    if entry.holder or not (why := why_unheld(entry.job, workers)):
+    if entry.holder:
+        return ""
+    why = why_unheld(entry.job, workers)
+    if not why:
         return ""
     if workers:  # `why` names them, and the namespace's administrator may lack the permission to see them
         return f"no worker can run it: `holdfast job show {entry.job.path}` says why"
@@ -251,7 +255,8 @@ def _outline(entry: Entry) -> Record | None:
     with suppress(*_DAMAGED):
         if entry.job.kind == KIND and entry.job.generation > 0:
             record = Record(entry, pb.RolloutPlan(), json.loads(entry.state or b"{}"))
-            return record if isinstance(record.state, str) else None
+            if isinstance(record.state, str):
+                return record
     return None
 
 
@@ -341,7 +346,8 @@ class Records:
         if not revision:
             return None
         entry = entry_of(f"{self._namespace}/{name}", revision, definition, None, None)
-        return record_of(entry._replace(state=(await self._read(STATES, name))[0]))
+        state, _ = await self._read(STATES, name)
+        return record_of(entry._replace(state=state))
 
     async def get(self, name: str) -> Record:
         record = await self.find(name)
@@ -373,7 +379,9 @@ class Records:
         status, _ = await self._read(STATUSES, record.job.name)
         lease, _ = await self._read(LEASES, record.job.name)
         entry = entry_of(record.job.path, 0, record.entry.definition, status, lease or None)
-        return record.problem(entry, [] if entry.holder else await self._workers())
+        if entry.holder:
+            return record.problem(entry, [])
+        return record.problem(entry, await self._workers())
 
     async def create(self, records: Sequence[Record], guard: int) -> bool:
         """Stores new rollouts. Returns False if `guard` has changed, or a name is taken.
@@ -401,7 +409,10 @@ class Records:
         for part in PARTS:
             key = self._key(part, record.job.name)
             value = {DEFINITIONS: definition, **(others or {})}.get(part)
-            steps.append({"key": key, "delete": {}} if value is None else _put(key, value))
+            if value is None:
+                steps.append({"key": key, "delete": {}})
+            else:
+                steps.append(_put(key, value))
         return _Write(record, steps)
 
     async def finish_starts(self, records: Sequence[Record], ended: Container[str] = ()) -> bool:
@@ -409,9 +420,11 @@ class Records:
 
         Returns False if some job has changed since it was read.
         """
+        writes = [self._finishing(each, has_ended=each.job.name in ended) for each in records]
         has_all = True
-        for batch in _batches([self._finishing(each, has_ended=each.job.name in ended) for each in records]):
-            has_all &= await self._write(batch)
+        for batch in _batches(writes):
+            if not await self._write(batch):
+                has_all = False
         return has_all
 
     def _finishing(self, record: Record, *, has_ended: bool) -> _Write:
@@ -436,7 +449,8 @@ class Records:
         ended = [each.entry for each in jobs.rollouts if each.may_be_pruned]
         ended.sort(key=lambda each: -(each.status.updated_ms if each.status else each.job.created_ms))
         sizes = accumulate(len(each.definition) + len(each.state) + OTHER_BYTES for each in ended)
-        await remove_jobs(self._jobs, ended[max(1, sum(size <= capacity_bytes for size in sizes)) :])
+        fitting = sum(size <= capacity_bytes for size in sizes)
+        await remove_jobs(self._jobs, ended[max(1, fitting) :])
 
     async def remove(self, records: Sequence[Record]) -> None:
         """Deletes rollouts, unless their jobs have changed since they were read."""
@@ -447,11 +461,10 @@ class Records:
 
         `reason` says why a node has aborted it.
         """
-        settings = record.job.settings | {"goal": goal} | ({"reason": reason} if reason else {})
-        definition = record.entry.changed(settings=settings, paused=is_paused)
-        return await self._write(
-            [_Write(record, [_put(self._key(DEFINITIONS, record.job.name), definition)])]
-        )
+        settings = record.job.settings | {"goal": goal}
+        if reason:
+            settings["reason"] = reason
+        return await self._redefine(record, record.entry.changed(settings=settings, paused=is_paused))
 
     async def add_excuses(self, record: Record, devices: Iterable[str]) -> bool:
         """Notes excuses in the job, where they outlast the documents. Returns False if it has changed."""
@@ -462,10 +475,11 @@ class Records:
             )
         settings = record.job.settings | {"excused": sorted(excused)}
         _check_size(settings)
-        definition = record.entry.changed(settings=settings)
-        return await self._write(
-            [_Write(record, [_put(self._key(DEFINITIONS, record.job.name), definition)])]
-        )
+        return await self._redefine(record, record.entry.changed(settings=settings))
+
+    async def _redefine(self, record: Record, definition: object) -> bool:
+        put = _put(self._key(DEFINITIONS, record.job.name), definition)
+        return await self._write([_Write(record, [put])])
 
     async def set_home(self, record: Record, home: int) -> None:
         """Stores the namespace's `home` id in the rollout's job, unless the job has changed meanwhile."""
@@ -479,10 +493,12 @@ class Records:
         then = [step for each in writes for step in each.steps]
         txn: Any = {"compares": [*unchanged, *compares], "then": [*then, *steps]}
         result = await self._jobs.ask(cache.Operation(txn=txn))
-        for record, (put, *_), saved in writes if result.txn.succeeded else ():
+        if not result.txn.succeeded:
+            return False
+        for record, (put, *_), saved in writes:
             record.entry = entry_of(record.job.path, result.revision, put["put"]["value"], None, None)
             record.saved = saved or record.saved
-        return result.txn.succeeded
+        return True
 
 
 class _Write(NamedTuple):
@@ -498,6 +514,7 @@ def _batches(writes: Iterable[_Write]) -> Iterator[list[_Write]]:
     batch = list[_Write]()
     size = 0
     for write in writes:
+        assert len(write.steps) <= len(PARTS), "a job has one key for each part"
         if len(batch) == (TXN_OPERATIONS_MAX - 1) // len(PARTS) or size > BATCH_BYTES:
             yield batch
             batch = []

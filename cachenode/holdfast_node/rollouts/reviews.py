@@ -74,7 +74,10 @@ class Reviews:
     async def _review(self, name: str) -> None:
         jobs = self._devices.own_store(JOBS_NAMESPACE)
         leading = await self._leader.confirmed(jobs.call)
-        if leading is None or (space := leading.state.namespaces.get(name)) is None:
+        if leading is None:
+            return
+        space = leading.state.namespaces.get(name)
+        if space is None:
             return
         if space.mirror.is_copy or space.mirror.role == Role.SUPERSEDED:
             return

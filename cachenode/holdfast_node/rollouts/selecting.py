@@ -27,7 +27,7 @@ SURVEY_KEYS: Final = 200
 LISTED_READS_MAX: Final = 1000
 """A longer list is searched by its marks. A shorter one is quick to read, also when the index is missing."""
 INDEX_BYTES: Final = 4
-"""The size of a place in a list of names."""
+"""The size of an index into a list of names."""
 
 Found = tuple[list[Document], bytes]
 """The documents that one step of a search leaves to this node, and where it continues, or b'' at its end."""
@@ -66,7 +66,9 @@ class Selector:
         self._plan = record.plan
         job = record.job
         is_by_marks = query.only_marked and len(record.plan.devices) > LISTED_READS_MAX
-        self._names = names or (() if is_by_marks else record.plan.devices)
+        self._names = names
+        if not names and not is_by_marks:
+            self._names = record.plan.devices
         query.selection.CopyFrom(record.plan.selection)
         search.plan.CopyFrom(record.plan)
         search.plan.ClearField("devices")
@@ -76,7 +78,8 @@ class Selector:
         # Without `seals`, a node of 0.7.0 would judge documents as if they had no versions.
         search.home.CopyFrom(RolloutSearch.Home(seals=True, **self._store.home._asdict()))
         search.has_schema = around.has_schema
-        self.survey, self.missing = Survey(fleet_of(record, around), query, search), list[str]()
+        self.survey = Survey(fleet_of(record, around), query, search)
+        self.missing: list[str] = []
         search.has_stood = has_passed(job.settings, record.saved)
         self.stands = False
         change_id = self.survey.fleet.change.id
@@ -107,7 +110,8 @@ class Selector:
     async def count(self, document: Document) -> None:
         """Judges a device that the search concerns, and adds it to the tally."""
         document.groups = self._around.inputs.groups
-        self.survey.count(document, await self._around.inputs.supply(partial(self.survey.judgment, document)))
+        judgment = await self._around.inputs.supply(partial(self.survey.judgment, document))
+        self.survey.count(document, judgment)
 
     async def _walk(self, places: KeyRange, limit: Callable[[], int]) -> AsyncGenerator[Found]:
         store = self._store
@@ -140,7 +144,8 @@ class Selector:
             documents = await gather_all(map(self._read_name, names))
             self.missing += [name for name, each in zip(names, documents, strict=True) if each is None]
             found = [each for each in documents if each is not None and self.survey.concerns(each)]
-            yield found, first.to_bytes(INDEX_BYTES) if first < len(self._names) else b""
+            following = first.to_bytes(INDEX_BYTES) if first < len(self._names) else b""
+            yield found, following
 
     async def _read_name(self, device: str) -> Document | None:
         key = device.encode()

@@ -72,7 +72,8 @@ class RolloutsService:
         await context.formed()
         if method == "list" and request.all_namespaces:
             return await self._list_all(request, call)
-        namespace = request.namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
+        namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
+        request.namespace = namespace
         if method != "list":
             check_name(request.name, "name", "rollout name")
         if method == "start":
@@ -136,7 +137,8 @@ class RolloutsService:
     def _check_namespace(self, namespace: str, *, is_primary: bool) -> None:
         space = self._core.namespaces.get(namespace)
         if not is_primary:
-            raise error(Reason.READ_ONLY, (space.mirror if space else NO_MIRROR).refusal_text())
+            mirror = space.mirror if space else NO_MIRROR
+            raise error(Reason.READ_ONLY, mirror.refusal_text())
         if namespace == JOBS_NAMESPACE:
             raise messages.invalid("namespace", f"{namespace} cannot have devices: use the fleet's namespace")
         if space is not None and space.eviction.evicts:
@@ -156,10 +158,11 @@ class RolloutsService:
                     raise
             if dry_run:
                 return 0
-        while (space := self._core.namespaces.get(JOBS_NAMESPACE)) is None:
+        while JOBS_NAMESPACE not in self._core.namespaces:
             if self._context.now() > call.deadline:
                 raise error(Reason.DEADLINE, f"this node does not know the namespace {JOBS_NAMESPACE} yet")
             await asyncio.sleep(POLL_S)
+        space = self._core.namespaces[JOBS_NAMESPACE]
         if space.eviction.evicts:
             why = "was not made for jobs, and could lose them: move its keys away, and delete it"
             raise messages.invalid("namespace", f"{JOBS_NAMESPACE} {why}")

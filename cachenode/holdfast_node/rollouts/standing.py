@@ -118,9 +118,10 @@ class Standing:
         if change.state is State.TRYING or not has_ended:
             groups = await self._move_and_confirm(groups, {change.id: _proposed_by(record)})
         goal = _goal_for(record, _change_of(record, groups))
-        if goal == record.goal or has_ended or await self._records.change(record, goal, is_paused=False):
+        if goal == record.goal or has_ended:
             return groups
-        return None
+        has_followed = await self._records.change(record, goal, is_paused=False)
+        return groups if has_followed else None
 
     async def _do_without_change(self, record: Record, now_ms: int) -> bool:
         """Aborts a job that needs a change which the rules lack. Returns False if the job has changed."""
@@ -142,10 +143,11 @@ class Standing:
             rollouts = (await self._records.read()).rollouts
         elif rollouts is None:
             rollouts = filter(None, [await self._records.find(change.rollout) for change in tried])
-        proposed = {each.change_id: _proposed_by(each) for each in (rollouts if tried else ())}
-        return await self._move_and_confirm(
-            groups, {it.id: proposed.get(it.id, State.ABORTED) for it in tried}
-        )
+        proposed = {}
+        if tried:
+            proposed = {each.change_id: _proposed_by(each) for each in rollouts}
+        states = {change.id: proposed.get(change.id, State.ABORTED) for change in tried}
+        return await self._move_and_confirm(groups, states)
 
     async def _move_and_confirm(self, groups: Groups, states: Mapping[int, State]) -> Groups:
         moved = await self._move(groups, states)
@@ -155,10 +157,12 @@ class Standing:
 
     async def _move(self, groups: Groups, states: Mapping[int, State]) -> Groups:
         """Moves changes on as far as they can go, and returns the groups afterwards."""
-        while edited := self._moved(groups, states):
+        while True:
+            edited = self._moved(groups, states)
+            if not edited:
+                return groups
             await self._store.write(edited)
             groups = await self._store.read()
-        return groups
 
     def _moved(self, groups: Groups, states: Mapping[int, State]) -> list[GroupRule]:
         edited: dict[str, GroupRule] = {}
@@ -168,9 +172,11 @@ class Standing:
                 continue
             rule = edited.get(stored.name, stored)
             moved = rule.with_state(change_id, state)
-            if moved is not rule:
-                is_back = stored.is_deleted and not moved.is_deleted
-                edited[rule.name] = self._revived(moved, groups) if is_back else moved
+            if moved is rule:
+                continue
+            if stored.is_deleted and not moved.is_deleted:
+                moved = self._revived(moved, groups)
+            edited[rule.name] = moved
         return [*edited.values()]
 
     def _revived(self, rule: GroupRule, groups: Groups) -> GroupRule:
@@ -197,7 +203,9 @@ def _proposed_by(record: Record) -> State:
         return _STATE_OF_GOAL[record.goal]
     if record.saved.get("reason"):
         return State.ABORTED
-    return State.STANDING if record.has_passed else State.TRYING
+    if record.has_passed:
+        return State.STANDING
+    return State.TRYING
 
 
 def _goal_for(record: Record, change: GroupChange | None) -> str:

@@ -154,7 +154,8 @@ class Starter:
         edit = Edit(before)
         async for record in paced(records):
             edit.add(record)
-        ties = Ties(after := edit.result())
+        after = edit.result()
+        ties = Ties(after)
         await ties.check_selections(before, [rule.name for rule in edit.rules])
         return _Proposal(jobs, records, before, after, ties)
 
@@ -195,10 +196,15 @@ class Starter:
         inputs = self._inputs(proposal.after if proposal.ties else self._store.groups)
         forecasts = []
         async for record, rivals, ids in paced(self._unexamined(proposal)):
-            forecasts.append(Forecast(record, await self._around(inputs, record), rivals, proposal.ties))
-            self._examined[_key_of(record)] = _Examined(forecasts[-1], ids)
+            around = await self._around(inputs, record)
+            forecast = Forecast(record, around, rivals, proposal.ties)
+            forecasts.append(forecast)
+            self._examined[_key_of(record)] = _Examined(forecast, ids)
         await run_forecasts(self._store, forecasts)
-        if proposal.ties and forecasts and (text := await inputs.supply(inputs.schema)):
+        text = ""
+        if proposal.ties and forecasts:
+            text = await inputs.supply(inputs.schema)
+        if text:
             async for forecast in paced(forecasts):
                 check_values(forecast.plan, text)
                 if schema.is_slow(text):
@@ -254,7 +260,8 @@ class Starter:
         records = [
             each for each in started.records if each.is_starting and each.change_id in groups.by_change
         ]
-        if not await self._records.finish_starts(records, await self._without_members(records, groups)):
+        without_members = await self._without_members(records, groups)
+        if not await self._records.finish_starts(records, without_members):
             for record in [each for each in records if each.is_starting]:
                 await self._align(record)
         return started
@@ -273,7 +280,10 @@ class Starter:
 
     async def _align(self, record: Record) -> None:
         """Finishes the start of a job that somebody has changed meanwhile."""
-        while (found := await self._records.find(record.job.name)) and found.job.id == record.job.id:
+        while True:
+            found = await self._records.find(record.job.name)
+            if found is None or found.job.id != record.job.id:
+                return
             if await self._standing.align(found, self._store.now_ms) is not None:
                 record.entry = found.entry
                 record.saved = found.saved

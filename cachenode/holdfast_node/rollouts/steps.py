@@ -24,7 +24,7 @@ from holdfast_node.rollouts.excuses import Excuse
 from holdfast_node.rollouts.fleet import Fleet
 
 WRITES_AT_ONCE: Final = BATCH_MAX
-"""The number of documents in a group of writes. Other work runs between two groups."""
+"""The number of documents in a batch of writes. Other work runs between two batches."""
 _GONE: Final = cache.DeviceStepResult(given=True)
 """The result without a document, which an earlier attempt may have written before it was deleted."""
 
@@ -84,15 +84,18 @@ class DeviceStep(Write):
         has_changed = self._act(document, attempt.inputs)
         judgment = fleet.judgment(document)
         mark = fleet.mark_in(document)
-        self._result = result = cache.DeviceStepResult(outcome=judgment.outcome if judgment else "")
+        self._result = cache.DeviceStepResult(outcome=judgment.outcome if judgment else "")
         if mark is not None and mark.step == self.request.step:
-            result.given, result.freed = not mark.withdrawn, not mark.HasField("given_ms")
-        return Effect.STORE if has_changed else Effect.NONE
+            self._result.given = not mark.withdrawn
+            self._result.freed = not mark.HasField("given_ms")
+        if has_changed:
+            return Effect.STORE
+        return Effect.NONE
 
     def _act(self, document: Document, inputs: Inputs) -> bool:
         request = self.request
         revision = document.key_revision
-        (fleet, action, checked_ms) = self._allowed
+        fleet, action, checked_ms = self._allowed
         mark = fleet.mark_in(document)
         if mark is not None and mark.step >= request.step:
             return False
@@ -124,11 +127,11 @@ async def run_step(
     """
     results = []
     rule = groups.by_change.get(mark_id(request.id))
-    for first in range(0, len(devices), size := scaled(WRITES_AT_ONCE, plan)):
-        results += await gather_all(
-            _write(store, device, request, rule.revision if rule else 0)
-            for device in devices[first : first + size]
-        )
+    groups_revision = rule.revision if rule else 0
+    size = scaled(WRITES_AT_ONCE, plan)
+    for first in range(0, len(devices), size):
+        batch = devices[first : first + size]
+        results += await gather_all(_write(store, device, request, groups_revision) for device in batch)
     counts = Counter(each.outcome for each in results if each.outcome)
     given = sum(each.given for each in results)
     freed = sum(each.freed for each in results)

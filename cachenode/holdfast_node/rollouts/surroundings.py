@@ -49,7 +49,8 @@ class LookedUp:
         self.inputs = inputs
         self._records = records
         self._rules = rules
-        self.has_schema, self.ended = bool(rules), set[int]()
+        self.has_schema = bool(rules)
+        self.ended: set[int] = set()
         self.namespace = own.job.namespace
         self.run: int | None = None
 
@@ -86,7 +87,9 @@ class Told:
     namespace = "NAMESPACE"  # a search is not told it
 
     def __init__(self, search: RolloutSearch, rules: DeviceRules) -> None:
-        self._search, self._ended, self.has_schema = search, set(search.ended), search.has_schema
+        self._search = search
+        self._ended = set(search.ended)
+        self.has_schema = search.has_schema
         self.conditions = Conditions(rules, leave_to_caller if self.has_schema else str)
 
     def bridge_run(self) -> int:
@@ -95,7 +98,9 @@ class Told:
         return leave_to_caller()
 
     def is_active(self, mark: Mark) -> bool:
-        return False if mark.id in self._ended else leave_to_caller()
+        if mark.id in self._ended:
+            return False
+        return leave_to_caller()
 
 
 def leave_to_caller() -> NoReturn:

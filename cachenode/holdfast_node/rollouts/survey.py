@@ -39,11 +39,15 @@ JUDGMENT_WEIGHT: Final = 4
 
 
 class Tally:
-    """The sums of `RolloutTally`."""
+    """The sums of `RolloutTally`. `slots` is its field `places`: the devices that hold a slot in a stage."""
 
     def __init__(self) -> None:
-        self.counts, self.unmarked, self.ranks = Counter[str](), Counter[str](), Counter[int]()
-        self.step = self.kept_bad = self.places = 0
+        self.counts = Counter[str]()
+        self.unmarked = Counter[str]()
+        self.ranks = Counter[int]()
+        self.step = 0
+        self.kept_bad = 0
+        self.slots = 0
         self.devices: list[RolloutDevice] = []
 
     def add(self, other: RolloutTally) -> None:
@@ -51,18 +55,22 @@ class Tally:
         self.unmarked.update(dict(other.unmarked))
         self.ranks.update(dict(other.ranks))
         self.devices += other.devices
-        self.places += other.places
+        self.slots += other.places
         self.add_figures(other.step, other.kept_bad)
 
     def add_figures(self, step: int, kept_bad: int) -> None:
         self.step = max(self.step, step)
-        self.kept_bad = self.kept_bad + kept_bad
+        self.kept_bad += kept_bad
 
     def fields(self) -> dict[str, Any]:
         """Returns the fields that RolloutTally shares with RolloutsSurveyResponse."""
         return {
-            name: getattr(self, name)
-            for name in ("counts", "unmarked", "step", "kept_bad", "places", "devices")
+            "counts": self.counts,
+            "unmarked": self.unmarked,
+            "step": self.step,
+            "kept_bad": self.kept_bad,
+            "places": self.slots,
+            "devices": self.devices,
         }
 
 
@@ -70,12 +78,12 @@ class Survey:
     """The rules of one search, and its tally so far."""
 
     def __init__(self, fleet: Fleet, query: DeviceSearch, search: RolloutSearch) -> None:
-        self.fleet, self._search, self.tally = fleet, search, Tally()
-        self._marks, self._only_marked, self._wanted = (
-            set(query.marks),
-            query.only_marked,
-            set(search.outcomes),
-        )
+        self.fleet = fleet
+        self.tally = Tally()
+        self._search = search
+        self._marks = set(query.marks)
+        self._only_marked = query.only_marked
+        self._wanted = set(search.outcomes)
 
     def concerns(self, document: Document) -> bool:
         if any(mark.id in self._marks for mark in document.record.marks[:]):
@@ -91,9 +99,10 @@ class Survey:
                 return self._prospect(document)
             if search.HasField("rank_max"):
                 return fleet.candidate(document, search.rank_max)
-            vacancy = fleet.vacancy(document) if Vacancy.VACANT in self._wanted else None
-            if vacancy and vacancy in self._wanted:
-                return Judgment(vacancy)
+            if Vacancy.VACANT in self._wanted:
+                vacancy = fleet.vacancy(document)
+                if vacancy and vacancy in self._wanted:
+                    return Judgment(vacancy)
             return fleet.judgment(document)
         except HoldfastError:
             raise
@@ -113,10 +122,12 @@ class Survey:
     def count(self, document: Document, judgment: Judgment | None) -> None:
         tally = self.tally
         mark = self.fleet.mark_in(document)
-        tally.places += mark is not None and mark.HasField("given_ms")
+        if mark is not None and mark.HasField("given_ms"):
+            tally.slots += 1
         if judgment is None:
             return
-        tally.counts[outcome := judgment.outcome] += 1
+        outcome = judgment.outcome
+        tally.counts[outcome] += 1
         verdict = verdict_of(outcome, self.fleet.state, is_bad=judgment.is_bad)
         if outcome in self._wanted or verdict in self._wanted:
             tally.devices.append(
@@ -155,9 +166,9 @@ class ShardSurvey:
         change = Change(search.plan, "", search.job_id)
         told = Told(search, self._rules)
         fleet = Fleet(change, search.state, search.created_ms, told, has_stood=search.has_stood)
-        groups = (
-            _with_rule(self._groups, GroupRule.of(search.rule)) if search.HasField("rule") else self._groups
-        )
+        groups = self._groups
+        if search.HasField("rule"):
+            groups = _with_rule(groups, GroupRule.of(search.rule))
         is_behind = search.plan.standing and (
             groups.revision < search.groups_revision or not groups.is_adopted
         )
@@ -173,14 +184,14 @@ class ShardSurvey:
             document = document_in(key[key_offset:], value, revision, now_ms, home, groups)
             if document is None:
                 continue
-            work += (size := KEY_WORK + document.record.ByteSize())
+            size = KEY_WORK + document.record.ByteSize()
+            work += size
             if survey.concerns(document):
                 work += JUDGMENT_WEIGHT * (size + len(search.plan.desired))
                 if search.has_rivals or is_behind or not _has_counted(survey, document):
                     left.append(examined - 1)
-        return PageResult(
-            left, RolloutTally(**survey.tally.fields(), ranks=survey.tally.ranks), examined, work
-        )
+        tally = RolloutTally(**survey.tally.fields(), ranks=survey.tally.ranks)
+        return PageResult(left, tally, examined, work)
 
 
 def _with_rule(groups: Groups, rule: GroupRule) -> Groups:

@@ -53,7 +53,8 @@ async def count_heirs(store: Store, group: str) -> int:
         nonlocal count
         document.groups = store.groups
         with suppress(HoldfastError, *DAMAGE):
-            count += group in Settings(document, Conditions()).notes.inherited.values()
+            if group in Settings(document, Conditions()).notes.inherited.values():
+                count += 1
 
     await visit_fleet(store, visit)
     return count

@@ -31,7 +31,8 @@ class Ties:
     """
 
     def __init__(self, after: Groups) -> None:
-        self._after, self.open = after, set[str]()
+        self._after = after
+        self.open: set[str] = set()
         self._added: dict[str, PathSet] = {}
 
     async def check_selections(self, before: Groups, edited: Iterable[str]) -> None:
@@ -39,7 +40,9 @@ class Ties:
         added = {name: self._newly_given(before, name) async for name in paced(edited)}
         self._added = {name: PathSet(paths) for name, paths in added.items() if paths}
         given: dict[int, dict[Shape, set[Path]]] = defaultdict(lambda: defaultdict(set))
-        async for rule in paced(self._after.live if self._added else ()):
+        if not self._added:
+            return
+        async for rule in paced(self._after.live):
             given[rule.present_priority][shape_of(rule)].update(_given_by(rule))
             self._check(rule, self._after.of_device(rule.prefix, rule.wanted_labels), "the same devices")
         by_shape = {it: {shape: PathSet(paths) for shape, paths in given[it].items()} for it in given}
@@ -52,8 +55,9 @@ class Ties:
     def _newly_given(self, before: Groups, name: str) -> set[Path]:
         old = before.by_name.get(name)
         new = self._after.by_name[name]
-        is_same_rank = old is not None and old.present_priority == new.present_priority
-        return _given_by(new) - (_given_by(old) if old and is_same_rank else set())
+        if old is not None and old.present_priority == new.present_priority:
+            return _given_by(new) - _given_by(old)
+        return _given_by(new)
 
     def check_member(self, name: str, document: Document) -> None:
         if name in self.open:
@@ -68,7 +72,10 @@ class Ties:
 
     def _check_pair(self, rule: GroupRule, other: GroupRule, whom: str) -> None:
         added = self._added.get(rule.name)
-        if added and (path := min(filter(added.overlaps, _given_by(other)), default=None)):
+        if not added:
+            return
+        path = min(filter(added.overlaps, _given_by(other)), default=None)
+        if path:
             priority = rule.present_priority
             raise invalid(
                 "overlap",

@@ -99,9 +99,10 @@ class Judge:
     def judgment(self) -> Judgment:
         """A device proves nothing if it has lost a part of the change."""
         mark = self._mark
-        if self._state == "running" and mark.has_refused and not marks.paths_of(mark, Holder.DEVICE):
+        refused = marks.paths_of(mark, Holder.DEVICE)
+        if self._state == "running" and mark.has_refused and not refused:
             return Judgment(Outcome.FAILED, "it has answered the change with a value of its own")
-        if not mark.withdrawn and (refused := marks.paths_of(mark, Holder.DEVICE)):
+        if not mark.withdrawn and refused:
             return Judgment(Outcome.FAILED, f"it has set {patches.where(refused[0])} to a value of its own")
         held = layers.held_paths(self._document, mark)
         is_on_trial = mark.HasField("fetched_ms") and not marks.paths_of(mark)  # although it is overwritten
@@ -244,9 +245,8 @@ class Judge:
         connection = self._record.connection
         is_connected = connection.connected and connection.run == self._run
         has_received = self._record.heard_ms > mark.restored_ms or is_connected or not objection
-        return Judgment(
-            Outcome.KEPT, judgment.detail, is_bad=judgment.outcome is Outcome.FAILED and has_received
-        )
+        is_bad = judgment.outcome is Outcome.FAILED and has_received
+        return Judgment(Outcome.KEPT, judgment.detail, is_bad=is_bad)
 
     def _is_undo_over(self) -> bool:
         """An undo waits for a sign of life until the deadline, and at least for a second soak time."""
@@ -335,8 +335,12 @@ class Judge:
 
         Such a device never counts as bad, but holds up its stage for a while.
         """
-        timeout_ms = max(self._plan.deadline_ms, 0 if self._mark.withdrawn else crash_signals.BRIEF_MS)
-        return Judgment(Outcome.PENDING if self._has_come(since_ms + timeout_ms) else Outcome.TRYING, detail)
+        timeout_ms = self._plan.deadline_ms
+        if not self._mark.withdrawn:
+            timeout_ms = max(timeout_ms, crash_signals.BRIEF_MS)
+        if self._has_come(since_ms + timeout_ms):
+            return Judgment(Outcome.PENDING, detail)
+        return Judgment(Outcome.TRYING, detail)
 
 
 def silent_since(ago_ms: int) -> Judgment:

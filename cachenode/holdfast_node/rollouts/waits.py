@@ -20,9 +20,11 @@ def awaited(rollout: pb.Rollout) -> str:
         return f"the worker to rewrite {devices}. Every sync already gets the values"
     if rollout.state == "running":
         return _awaited_in_stage(rollout) + since_and_for_whom(rollout)
-    if rollout.state == "undoing" and (count := rollout.counts.get("reverting", 0)):
+    reverting = rollout.counts.get("reverting", 0)
+    if rollout.state == "undoing" and reverting:
         limit = span_text(rollout.plan.deadline_ms)
-        return f"{count_text(count, 'device')} to report the earlier values within {limit}, and keep them"
+        devices = count_text(reverting, "device")
+        return f"{devices} to report the earlier values within {limit}, and keep them"
     return {
         "paused": f"`holdfast rollout resume {rollout.name} -n {rollout.namespace}`",
         "aborting": "the worker to take the change back from the devices that have not fetched it",

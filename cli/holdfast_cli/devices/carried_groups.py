@@ -164,6 +164,8 @@ class ImportedGroups:
         self.warnings.append(f"the groups {some_text(names)} {why}. {_KEPT}")
 
     def notes(self) -> list[str]:
-        verb = "would create" if self._dry_run else "created"
-        done = f"{verb} {count_text(len(self.created), 'group')}: {some_text(self.created)}"
-        return [done] * bool(self.created) + [f"warning: {text}" for text in self.warnings]
+        notes = []
+        if self.created:
+            verb = "would create" if self._dry_run else "created"
+            notes.append(f"{verb} {count_text(len(self.created), 'group')}: {some_text(self.created)}")
+        return notes + [f"warning: {text}" for text in self.warnings]

@@ -23,7 +23,8 @@ def rows(device: str, kept: dict[str, Fields], current: Device | None) -> list[F
 def made_by(row: Fields) -> str:
     """Describes the user, the group and the rollout behind a change, as far as they are known."""
     causes = [f"{kind} {row[kind]}" for kind in ("group", "rollout") if row.get(kind)]
-    causes += ["taken back"] if row.get("taken_back") else []
+    if row.get("taken_back"):
+        causes.append("taken back")
     details = patches.printable(f"({', '.join(causes)})") if causes else ""
     return " ".join(filter(None, (row.get("author"), details)))
 

@@ -183,8 +183,10 @@ def _warn_of_merge(
     words: tuple[str, ...], patch: Fields, before: Fields, replaced: list[patches.Path]
 ) -> None:
     """Tells the user which old fields a merge keeps, as PATH={...} looks like a replacement."""
+    if not assignments.are_assignments(words):
+        return
     kept = patches.fields(patches.merged(before, patch)).keys() - patches.fields(patch).keys()
-    for word in words if assignments.are_assignments(words) else ():
+    for word in words:
         path = assignments.path_of(word.partition("=")[0])
         names = sorted(patches.where(each) for each in kept if each[: len(path)] == path)
         if names and not any(path[: len(each)] == each for each in replaced):
@@ -248,23 +250,12 @@ def set_fields(
     """
     typed = assignments.patch_of(words, file, "desired")
     is_row = given["row_version"] is not None
-    for is_wrong, message in (
-        (
-            typed is None and (paths or given["resend"] or is_row or not labels),
-            "give PATH=VALUE or --file" + ", or --label" * (not labels),
-        ),
-        (replace and paths, "give --replace or --replace-path, not both"),
-        (is_row and paths, "--row-version cannot be combined with --replace-path"),
-        (given["live"] and not is_row, "--live needs --row-version"),
-    ):
-        if is_wrong:
-            raise click.UsageError(message)
-    replaced = [assignments.path_of(path) for path in paths]
-    for path in replaced:
-        if patches.at(typed, path) is None:
-            raise click.UsageError(
-                f"--replace-path {syntax_hints.quoted(path)}: name an object that this command sets"
-            )
+    if typed is None and not labels:
+        raise click.UsageError("give PATH=VALUE or --file, or --label")
+    if typed is None and (paths or given["resend"] or is_row):
+        raise click.UsageError("give PATH=VALUE or --file")
+    _check_combinations(replace=replace, has_paths=bool(paths), is_row=is_row, is_live=given["live"])
+    replaced = _replaced_paths(paths, typed)
     given["replace"] = ["desired" + patches.pointer(path) for path in replaced] or replace
     escape_hint = "" if literal else "If this is one value, add --literal"
     given["labels"] = assignments.labels_of(labels, escape_hint) or None
@@ -286,6 +277,25 @@ def set_fields(
         note("a row without settings or labels is deleted, and gets no default: if it exists, add --live")
     if typed and done.changed == {} and not (done.resent or done.superseded or given["resend"]):
         note("nothing is sent to the device; --resend sends the values again")
+
+
+def _check_combinations(*, replace: bool, has_paths: bool, is_row: bool, is_live: bool) -> None:
+    if replace and has_paths:
+        raise click.UsageError("give --replace or --replace-path, not both")
+    if is_row and has_paths:
+        raise click.UsageError("--row-version cannot be combined with --replace-path")
+    if is_live and not is_row:
+        raise click.UsageError("--live needs --row-version")
+
+
+def _replaced_paths(paths: tuple[str, ...], typed: patches.Json | None) -> list[patches.Path]:
+    replaced = [assignments.path_of(path) for path in paths]
+    for path in replaced:
+        if patches.at(typed, path) is None:
+            raise click.UsageError(
+                f"--replace-path {syntax_hints.quoted(path)}: name an object that this command sets"
+            )
+    return replaced
 
 
 def _checked_patch(
@@ -322,10 +332,9 @@ def unset(
         document = _existing(await devices.get(device), device, namespace)
         given: Fields = {name: _deleting(document, name, each) for name, each in wanted.items() if each}
         seen = max(getattr(document, name).revision for name in given)
+        expected = seen if if_revision is None else if_revision
         try:
-            return await devices.update(
-                device, **given, if_revision=seen if if_revision is None else if_revision
-            )
+            return await devices.update(device, **given, if_revision=expected)
         except ConditionFailedError:
             if if_revision is not None or not attempts:
                 raise
@@ -371,8 +380,10 @@ def reset(options: Options, device: str, paths: tuple[str, ...], namespace: str,
             for path in wanted:
                 if not any(each[: len(path)] == path for each in known):
                     syntax_hints.check_missing(path, document.desired)
-                    why = ", because the device's row is deleted" * bool(document.row_deleted)
-                    note(f"{patches.where(path)} has neither a value nor a default{why}")
+                    text = f"{patches.where(path)} has neither a value nor a default"
+                    if document.row_deleted:
+                        text += ", because the device's row is deleted"
+                    note(text)
         return await devices.reset(device, [*map(patches.pointer, wanted)], **conditions)
 
     _print_update(options, device, _call_devices(options, namespace, work, writes=True))
@@ -408,14 +419,12 @@ def sync(
 
     synced = _call_devices(options, namespace, work, writes=True)
     print_staleness([synced.age_ms])
-    print_json(
-        {"patch": synced.patch, "point": synced.point, "full": synced.full}
-        if options.is_json
-        else synced.patch
-    )
-    print_notes(
-        options, f"{'all settings' if synced.full else 'changes only'}; next time: --since {synced.point}"
-    )
+    if options.is_json:
+        print_json({"patch": synced.patch, "point": synced.point, "full": synced.full})
+    else:
+        print_json(synced.patch)
+    extent = "all settings" if synced.full else "changes only"
+    print_notes(options, f"{extent}; next time: --since {synced.point}")
 
 
 @click.argument("device")
@@ -450,7 +459,10 @@ def history(options: Options, device: str, section: str | None, limit: int, name
     }  # fmt: skip
     print_rows(options, rows[:limit], columns)
     if len(rows) > limit:
-        note("there are older changes: raise --limit" + ", or choose a --section" * (not section))
+        advice = "raise --limit"
+        if not section:
+            advice += ", or choose a --section"
+        note(f"there are older changes: {advice}")
 
 
 @click.argument("device")
@@ -503,7 +515,9 @@ def retire(
         error = device_name_error(name)
         if error:
             raise click.UsageError(error)
-    listed = list(dict.fromkeys(names)) if file is None else device_lists.names_in(file, device_name_error)
+    listed = list(dict.fromkeys(names))
+    if file is not None:
+        listed = device_lists.names_in(file, device_name_error)
     retiring.Retirement(options, namespace, listed, **flags).run(dry_run=dry_run, wait=wait)
 
 
@@ -528,7 +542,9 @@ def schema(options: Options, file: Path | None, remove: bool, namespace: str) ->
             if remove and await devices.get_schema() is None:
                 return f"{namespace} has no schema: nothing has changed"
         await devices.set_schema(rules)
-        return f"the schema of {namespace} is {'removed' if remove else 'set'}"
+        if remove:
+            return f"the schema of {namespace} is removed"
+        return f"the schema of {namespace} is set"
 
     done = _call_devices(options, namespace, work, writes=True)
     print_result(options, rules, done)

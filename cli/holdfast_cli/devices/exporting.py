@@ -58,7 +58,7 @@ def export(
 ) -> None:
     """Writes the selected devices to a file or to stdout, and raises CommandError on failure."""
     ending = _ending_of(file)
-    form = form or ("csv" if ending == ".csv" else "holdfast")
+    form = form or _form_for(ending)
     count = 0
     ages_ms = set()
     has_rows = False
@@ -75,8 +75,10 @@ def export(
             has_rows |= any("row_version" in each for each in devices)
             line_of = partial(_table_line, titles) if form == "csv" else _LINE_OF[form]
             lines = [*map(line_of, devices)]
-        ages_ms.update([page.age_ms] * bool(lines))
-        progress.show(count := count + len(lines))
+        if lines:
+            ages_ms.add(page.age_ms)
+        count += len(lines)
+        progress.show(count)
         return lines if form == "csv" else [*map(escaped_json, lines)]
 
     async def write(client: Client) -> None:
@@ -94,18 +96,32 @@ def export(
     try:
         with _opened(file) as output, nullcontext() if output.isatty() else progress:
             call_cluster(options, namespace, None, write)
+    except BrokenPipeError:
+        raise
     except OSError as error:
-        if isinstance(error, BrokenPipeError):
-            raise
-        places = f"{file or 'standard output'}" + " or its rows in TMPDIR" * (form == "csv")
-        raise CommandError(f"cannot write {places}: {error.strerror or error}") from None
+        raise _write_error(error, file, form) from None
     print_staleness(ages_ms)
     if has_rows:
         note(f"the format {form} has no row versions: to keep them, use --format holdfast")
     groups.warn(count)
-    if options.is_json and file is not None:
+    _print_count(options, count, is_to_file=file is not None)
+
+
+def _print_count(options: Options, count: int, *, is_to_file: bool) -> None:
+    if options.is_json and is_to_file:
         print_json({"devices": count})
     print_notes(options, f"exported {count_text(count, 'device')}")
+
+
+def _form_for(ending: str) -> str:
+    return "csv" if ending == ".csv" else "holdfast"
+
+
+def _write_error(error: OSError, file: Path | None, form: str) -> CommandError:
+    target = str(file or "standard output")
+    if form == "csv":
+        target += " or its rows in TMPDIR"
+    return CommandError(f"cannot write {target}: {error.strerror or error}")
 
 
 def _ending_of(file: Path | None) -> str:
@@ -124,7 +140,8 @@ def _opened(file: Path | None) -> Iterator[IO[str]]:
         binary: Any = sys.stdout.buffer
         if file is not None:
             is_special = file.exists() and not file.is_file()
-            binary = stack.enter_context(file.open("wb") if is_special else replacing(file.resolve()))
+            opened = file.open("wb") if is_special else replacing(file.resolve())
+            binary = stack.enter_context(opened)
             if file.suffix.lower() == ".gz":
                 binary = stack.enter_context(gzip.GzipFile("", "wb", 6, binary))
         text = io.TextIOWrapper(binary, "utf-8", newline="")
@@ -142,7 +159,8 @@ async def _write_json(
     last: list[str] = []
     ending = f', "{MORE}": true}}\n' if as_lines else "},\n"
     async for lines in pages:
-        output.write("" if last or as_lines else "[\n")
+        if not (last or as_lines):
+            output.write("[\n")
         *others, newest = last + lines
         output.write("".join([line[:-1] + ending for line in others]))
         last = [newest]
@@ -153,7 +171,9 @@ async def _write_json(
     exported = groups.exported()
     if exported:
         output.write(f', "{GROUPS}": {escaped_json(json.dumps(exported, ensure_ascii=False))}')
-    output.write("}\n" if as_lines else "}\n]\n")
+    output.write("}\n")
+    if not as_lines:
+        output.write("]\n")
 
 
 def _metadata(device: Json, section: str, stamp_of: Callable[[int], Json]) -> Json:
@@ -248,12 +268,16 @@ async def _write_table(pages: AsyncIterator[list[str]], titles: set[str], output
     count = 0
     with tempfile.TemporaryFile("w+", encoding="utf-8") as rows:
         async for lines in pages:
-            rows.write(text := "\n".join(lines) + "\n")
+            text = "\n".join(lines) + "\n"
+            rows.write(text)
             is_ascii = is_ascii and text.isascii()
-            count = count + len(lines)
-        output.write("" if is_ascii else "\ufeff")  # Excel needs the BOM to read the file as UTF-8
-        fields = sorted(titles - {"device", "version"})
-        writer = csv.DictWriter(output, ["device", "version", *fields, *[MORE] * bool(count)])
+            count += len(lines)
+        if not is_ascii:
+            output.write("\ufeff")  # Excel needs the BOM to read the file as UTF-8
+        columns = ["device", "version", *sorted(titles - {"device", "version"})]
+        if count:
+            columns.append(MORE)
+        writer = csv.DictWriter(output, columns)
         writer.writeheader()
         rows.seek(0)
         for number, line in enumerate(rows, 1):

@@ -98,7 +98,7 @@ def list_devices(
     async def work(client: Client) -> None:
         seen = 0
         async for each in client.devices.list(**selection, stamps=has_problems, on_doubt=doubts.append):
-            if seen == (limit or (None if options.is_json else ROWS_DEFAULT)):
+            if seen == _rows_max(options, limit):
                 note(f"there are more than {count_text(seen, 'device')}: raise --limit")
                 break
             seen += 1
@@ -139,6 +139,15 @@ def _columns_of(selection: Fields) -> list[tuple[str, Callable[[Device], str]]]:
     return columns
 
 
+def _rows_max(options: Options, limit: int | None) -> int | None:
+    """Returns how many rows to print, or None for all."""
+    if limit:
+        return limit
+    if options.is_json:
+        return None
+    return ROWS_DEFAULT
+
+
 def _json_of(device: Device, selection: Fields) -> Fields:
     fields = showing.fields(device)
     if selection["default_problems"]:
@@ -156,13 +165,17 @@ def _count(
             options, namespace, None, lambda client: client.devices.count(**selection, by=by)
         )
     print_staleness([counts.age_ms])
-    groups = counts.groups[: limit or (None if options.is_json else ROWS_DEFAULT)]
+    groups = counts.groups[: _rows_max(options, limit)]
     total = counts.total if by else min(counts.total, limit or counts.total)
     if options.is_json:
-        listed = [{"values": dict(zip(by, values, strict=True)), "count": count} for values, count in groups]
-        more = {"groups": listed} if by else {}
-        doubts = {"doubts": [vars(each) for each in counts.doubts]} if counts.doubts else {}
-        print_json({"count": total, **more, **doubts})
+        document: dict[str, Any] = {"count": total}
+        if by:
+            document["groups"] = [
+                {"values": dict(zip(by, values, strict=True)), "count": count} for values, count in groups
+            ]
+        if counts.doubts:
+            document["doubts"] = [vars(each) for each in counts.doubts]
+        print_json(document)
     elif by:
         rows = [(count, *(showing.cell(each) or "(missing)" for each in values)) for values, count in groups]
         print_table(("DEVICES", *map(patches.printable, by)), rows)
@@ -235,7 +248,11 @@ def _print_change(options: Options, change: FleetChange) -> None:
     if options.is_json:
         print_json_line({**vars(change), "fields": [*change.fields]})
         return
-    lines: list[tuple[Any, ...]] = [("created",)] * change.created + [("deleted",)] * change.deleted
+    lines: list[tuple[Any, ...]] = []
+    if change.created:
+        lines.append(("created",))
+    if change.deleted:
+        lines.append(("deleted",))
     lines += [(path, patches.dumps(value)) for path, value in change.fields.items()]
     for line in lines:
         click.echo("\t".join(map(patches.printable, (change.device, *line))))

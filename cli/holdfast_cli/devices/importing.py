@@ -92,7 +92,7 @@ class Import:
         self._groups = ImportedGroups(is_wanted=groups, dry_run=dry_run)
         self._sources: Sources
         self._warnings: Counter[str] = Counter()
-        self._first_places: dict[str, str] = {}
+        self._first_locations: dict[str, str] = {}
         self._counts: Counter[str] = Counter()
         self._names: dict[str, list[str]] = {"kept": [], "created": []}
         self._is_online = True
@@ -121,7 +121,7 @@ class Import:
         if text not in self._warnings and len(self._warnings) >= WARNINGS_MAX and "the column" not in text:
             text = "left out: further fields"
         self._warnings[text] += 1
-        self._first_places.setdefault(text, self._sources.place)
+        self._first_locations.setdefault(text, self._sources.place)
 
     def _schema(self) -> str:
         """Fetches the namespace's schema as JSON text, or an empty string if there is none.
@@ -138,7 +138,9 @@ class Import:
             note(f"only the files are checked, not the schema or which devices exist: {exc.cause}")
             self._is_online = False
             return ""
-        return "" if rules is None else patches.dumps(rules)
+        if rules is None:
+            return ""
+        return patches.dumps(rules)
 
     # ---- reading ----
 
@@ -186,14 +188,17 @@ class Import:
         gone = self._deletions
         if gone.fields:
             paths = [f"{path} ({count})" for path, count in gone.paths.most_common(SHOWN)]
+            if len(gone.paths) > SHOWN:
+                paths.append("...")
             option = "--merge" if self._merge else "--overwrite"
-            note(
-                f"{option} {'would delete' if self._dry_run else 'deletes'}"
-                f" {count_text(gone.fields, 'field')} of {count_text(gone.devices, 'device')}:"
-                f" {', '.join(paths)}{', ...' * (len(gone.paths) > SHOWN)}"
-                + ". --merge keeps the fields that the file lacks"
-                * self._overwrite
+            verb = "would delete" if self._dry_run else "deletes"
+            text = (
+                f"{option} {verb} {count_text(gone.fields, 'field')} of {count_text(gone.devices, 'device')}:"
+                f" {', '.join(paths)}"
             )
+            if self._overwrite:
+                text += ". --merge keeps the fields that the file lacks"
+            note(text)
 
     def _check_texts(self) -> None:
         """Reports fields that would change from text to a number or boolean.
@@ -316,8 +321,8 @@ class Import:
         async def work_on(client: Client, page: list[tuple[str, pb.DevicesImportRequest]]) -> bool:
             outcomes = await work(client, [request for _, request in page])
             failures.extend(
-                (f"{place}: device {shown(request.device)}", outcome)
-                for (place, request), outcome in zip(page, outcomes, strict=True)
+                (f"{location}: device {shown(request.device)}", outcome)
+                for (location, request), outcome in zip(page, outcomes, strict=True)
                 if isinstance(outcome, HoldfastError)
             )
             if failures:
@@ -346,13 +351,12 @@ class Import:
         }
         if self._options.is_json:
             notes = [
-                {"note": text, "count": count, "first": self._first_places[text]}
+                {"note": text, "count": count, "first": self._first_locations[text]}
                 for text, count in self._warnings.items()
             ]
             read = {"devices": staging.forms.total(), "formats": staging.forms}
-            is_counted = self._skipped + self._compared == staging.forms.total() or not (
-                self._merge or self._overwrite
-            )
+            has_compared_all = self._skipped + self._compared == staging.forms.total()
+            is_counted = has_compared_all or not (self._merge or self._overwrite)
             counts["deleted_fields"] = self._deletions.fields if is_counted else None
             groups = {"created_groups": self._groups.created, "group_warnings": self._groups.warnings}
             ending = {"notes": notes, "dry_run": self._dry_run, "seconds": round(seconds, 3)}
@@ -371,6 +375,9 @@ class Import:
             note(f"read {read_text}. An import would give: {done}. Nothing was written")
         else:
             note(f"read {read_text}: {done}, in {seconds:.1f} s")
+        self._print_remarks()
+
+    def _print_remarks(self) -> None:
         if self._names["created"] and (self._merge or self._overwrite):  # its name may be mistyped
             note(f"  created, because no device has the name: {_some(self._names['created'], SHOWN)}")
         if self._names["kept"]:
@@ -383,7 +390,10 @@ class Import:
                     " file; --overwrite also deletes the others"
                 )
         for text, count in self._warnings.items():
-            note(f"  {text} ({f'{count} times, first ' * (count > 1)}in {self._first_places[text]})")
+            where = f"in {self._first_locations[text]}"
+            if count > 1:
+                where = f"{count} times, first {where}"
+            note(f"  {text} ({where})")
 
 
 async def _pages(staging: Staging, skipped: int, page_size: Callable[[], int]) -> AsyncIterator[Page]:
@@ -403,7 +413,10 @@ async def _pages(staging: Staging, skipped: int, page_size: Callable[[], int]) -
 
 
 def _some(names: list[str], count: int) -> str:
-    return ", ".join(map(shown, names[:count])) + ", ..." * (len(names) > count)
+    text = ", ".join(map(shown, names[:count]))
+    if len(names) > count:
+        text += ", ..."
+    return text
 
 
 def _mistake_lines(mistakes: list[tuple[str, str]]) -> list[str]:
@@ -411,21 +424,32 @@ def _mistake_lines(mistakes: list[tuple[str, str]]) -> list[str]:
 
     Each message is shown once, so that a wrong column does not hide other mistakes.
     """
-    places: dict[str, list[str]] = {}
-    for place, text in mistakes:
-        places.setdefault(text, []).append(place)
-    least = "at least " * (len(mistakes) == MISTAKES_MAX)
+    locations: dict[str, list[str]] = {}
+    for location, text in mistakes:
+        locations.setdefault(text, []).append(location)
+    least = ""
+    if len(mistakes) == MISTAKES_MAX:
+        least = "at least "
     lines = []
     more = len(mistakes)
-    for text, (first, *others) in islice(places.items(), SHOWN):
-        again = f" (and in {least}{count_text(len(others), 'more place')})" if others else ""
-        lines.append(f"{first}: {text}{again}")
+    for text, (first, *others) in islice(locations.items(), SHOWN):
+        line = f"{first}: {text}"
+        if others:
+            line += f" (and in {least}{count_text(len(others), 'more place')})"
+        lines.append(line)
         more -= 1 + len(others)
-    return lines + [f"and {least}{more} more"] * (more > 0)
+    if more > 0:
+        lines.append(f"and {least}{more} more")
+    return lines
 
 
 def _preview(request: pb.DevicesImportRequest) -> list[object]:
     document = request.document
     texts = [patches.printable(each.json) for each in (document.desired, document.reported, document.labels)]
-    cut = [text[:60] + "..." * (len(text) > 60) for text in texts]
-    return [patches.printable(request.device), document.version or 1, *cut]
+    return [patches.printable(request.device), document.version or 1, *map(_shortened, texts)]
+
+
+def _shortened(text: str) -> str:
+    if len(text) > 60:
+        return text[:60] + "..."
+    return text

@@ -29,7 +29,9 @@ def outcome_of(response: Any) -> Outcome:
         return OUTCOMES[response.result]
     if isinstance(response, HoldfastError):
         return response
-    return "kept" if response.superseded else "merged"
+    if response.superseded:
+        return "kept"
+    return "merged"
 
 
 def is_superseded(request: pb.DevicesImportRequest, stored: pb.DevicesGetResponse) -> bool:
@@ -41,8 +43,11 @@ def is_superseded(request: pb.DevicesImportRequest, stored: pb.DevicesGetRespons
 
 def sections_after(request: pb.DevicesImportRequest, stored: pb.DevicesGetResponse) -> effects.Sections:
     """Returns a device's sections after the merge. One that exists takes only the file's own values."""
-    given = effects.own_sections_of if stored.HasField("document") else effects.sections_of
-    return effects.merged(effects.sections_of(stored.document), given(request.document))
+    if stored.HasField("document"):
+        given = effects.own_sections_of(request.document)
+    else:
+        given = effects.sections_of(request.document)
+    return effects.merged(effects.sections_of(stored.document), given)
 
 
 async def read(client: Client, requests: Sequence[pb.DevicesImportRequest]) -> list[Any]:
@@ -64,9 +69,12 @@ async def merge(
         for at, stored in zip(left, await read(client, [requests[at] for at in left]), strict=True):
             if isinstance(stored, HoldfastError):
                 outcomes[at] = stored
-            elif is_superseded(requests[at], stored):
+                continue
+            if is_superseded(requests[at], stored):
                 outcomes[at] = "kept"
-            elif (write := _write_of(requests[at], stored, dry_run)) is None:
+                continue
+            write = _write_of(requests[at], stored, dry_run)
+            if write is None:
                 outcomes[at] = "unchanged"
             elif dry_run and type(write) is pb.DevicesUpdateRequest:
                 writes[at] = _trial_of(write, requests[at], stored)

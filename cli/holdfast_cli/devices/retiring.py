@@ -186,8 +186,12 @@ class Retirement:
             with suppress(UnicodeError):  # such a key, like that of the schema, is no device
                 name = item.key.decode()
                 owner = self._retired.get(name.partition("/")[0])
-                if owner is not None and name not in self._retired:
-                    (owner.shadows if self._thing_of(name) == owner.device else owner.kept).append(name)
+                if owner is None or name in self._retired:
+                    continue
+                if self._thing_of(name) == owner.device:
+                    owner.shadows.append(name)
+                else:
+                    owner.kept.append(name)
 
     def _check_unowned(self, job: Job) -> None:
         """Refuses the devices that a follow job keeps from being deleted."""
@@ -243,7 +247,11 @@ class Retirement:
         admin = admin_of(client)
         clock = asyncio.get_running_loop().time
         deadline = clock() + self._options.timeout_s
-        while behind := (await admin.get_access(access_pb2.GetAccessRequest())).nodes_behind:
+        while True:
+            access = await admin.get_access(access_pb2.GetAccessRequest())
+            behind = access.nodes_behind
+            if not behind:
+                break
             if clock() >= deadline:
                 raise CommandError(
                     f"revoked {_some(self._names)}, but deleted nothing, because these nodes have not"

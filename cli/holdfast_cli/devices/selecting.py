@@ -25,8 +25,10 @@ def _checked(_ctx: click.Context, _parameter: click.Parameter, texts: tuple[str,
         try:
             condition_of(text)
         except HoldfastError as error:
-            advice = "" if {*text} & {*"<>= "} else ". In a shell, put it in single quotes"
-            raise click.BadParameter(error.message.removeprefix("where: ") + advice) from None
+            message = error.message.removeprefix("where: ")
+            if not {*text} & {*"<>= "}:
+                message += ". In a shell, put it in single quotes"
+            raise click.BadParameter(message) from None
     return texts
 
 

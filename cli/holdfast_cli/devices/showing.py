@@ -27,11 +27,15 @@ _EXPLANATIONS = {
 
 
 def cut(text: str, chars_max: int = CELL_CHARS_MAX) -> str:
-    return patches.printable(text[:chars_max] + "..." * (len(text) > chars_max))
+    if len(text) > chars_max:
+        text = text[:chars_max] + "..."
+    return patches.printable(text)
 
 
 def cell(value: Any) -> str:
-    return "" if value is None else cut(patches.dumps(value))
+    if value is None:
+        return ""
+    return cut(patches.dumps(value))
 
 
 def labels(device: Device) -> str:
@@ -63,7 +67,9 @@ def differences(device: Device) -> str:
     def names(paths: Iterable[patches.Path]) -> str:
         return cut(",".join(map(patches.where, paths)))
 
-    parts = [names(patches.fields(device.delta))] if device.delta else []
+    parts = []
+    if device.delta:
+        parts.append(names(patches.fields(device.delta)))
     parts += [f"{kind}: {names(paths)}" for kind, paths in _unconfirmed(device).items()]
     if device.refused_row:
         parts.append("row refused")
@@ -80,10 +86,10 @@ def _verdicts(device: Device) -> dict[patches.Path, str]:
 
 def connection_lines(device: Device) -> list[str]:
     connection = device.connection
-    lines = [
-        f"connection: {connection.state}"
-        + f" since {time_text(connection.since_ms or 0)}" * bool(connection.since_ms)
-    ]
+    state = f"connection: {connection.state}"
+    if connection.since_ms:
+        state += f" since {time_text(connection.since_ms)}"
+    lines = [state]
     if connection.rejection:
         title = "last request rejected" if connection.rejected else "an earlier request was rejected"
         lines.append(
@@ -122,10 +128,13 @@ def _sources(device: Device) -> dict[str, Fields]:
         pointer = patches.pointer(path)
         default = device.defaults.get(pointer)
         is_object = path not in desired and patches.at(dict(device.desired), path) is not None
-        kind, name = (None if is_object else device.source(pointer)) or ("none", None)
+        origin = None if is_object else device.source(pointer)
+        kind, name = origin or ("none", None)
         if kind == "none" and default is None:
             continue
-        source: Fields = {"source": kind} | ({kind: name} if name else {})
+        source: Fields = {"source": kind}
+        if name:
+            source[kind] = name
         if default and default.applies:
             source["rollout"] = default.rollout
         elif default:
@@ -180,7 +189,10 @@ def print_device(device: Device) -> None:
     if device.version:
         click.echo(f"version: {device.version}")
     if device.row_version is not None:
-        click.echo(f"row version: {device.row_version}" + " (deleted)" * bool(device.row_deleted))
+        line = f"row version: {device.row_version}"
+        if device.row_deleted:
+            line += " (deleted)"
+        click.echo(line)
     click.echo("revisions: " + ", ".join(f"{name} {getattr(device, name).revision}" for name in SECTIONS))
     if device.refused_row:
         click.echo(f"row refused: {patches.printable(device.refused_row)} (it keeps its earlier settings)")
@@ -193,7 +205,8 @@ def print_device(device: Device) -> None:
     stamps = device.reported.stamps | device.desired.stamps
     rows = []
     for path in sorted({*reported, *map(patches.path_of, sources)}):
-        revision, time_ms = stamps.get(pointer := patches.pointer(path), ("", 0))
+        pointer = patches.pointer(path)
+        revision, time_ms = stamps.get(pointer, ("", 0))
         values = cell(desired.get(path)), cell(reported.get(path))
         source = _source_text(sources[pointer]) if pointer in sources else ""
         differs = verdicts.get(path, "no")

@@ -63,7 +63,9 @@ KINDS = {
 def quoted(path: patches.Path) -> str:
     """Formats a path the way a user would type it in a shell."""
     text = patches.pointer(path)
-    return shlex.quote(patches.printable(text if text.startswith(("/-", "//")) else text[1:]))
+    if not text.startswith(("/-", "//")):
+        text = text[1:]
+    return shlex.quote(patches.printable(text))
 
 
 # ---- fields ----
@@ -124,9 +126,13 @@ def _field_warnings(path: patches.Path, patch: patches.Json, current: patches.Js
         advice = _right_spelling(path, current, may_be_new=True)
         if advice:
             yield f"{quoted(path)} is a new field; to change what the device has: {advice}"
-        elif alike := [name for name in old if name.casefold() == path[known].casefold()]:
+            return
+        alike = [name for name in old if name.casefold() == path[known].casefold()]
+        if alike:
             yield f"{path[known]!r} is a new field beside {alike[0]!r}"
-        elif odd := [name for name in path[known:] if _OTHER_SYNTAX.search(name) or name[0] in "/$"]:
+            return
+        odd = [name for name in path[known:] if _OTHER_SYNTAX.search(name) or name[0] in "/$"]
+        if odd:
             yield f"{odd[0]!r} is the name of one new field; a PATH is written as in net/mtu=1400"
 
 
@@ -136,7 +142,9 @@ def warn_of_schema(schema: patches.Json) -> None:
     A rule for a field that no device has would silently check nothing.
     """
     names = schema.get("properties")
-    for name in names if isinstance(names, dict) else ():
+    if not isinstance(names, dict):
+        return
+    for name in names:
         if name in ("desired", "reported") or "." in name or "/" in name:
             note(
                 f"warning: {name!r} is the name of one field: a schema begins inside desired, and"
@@ -181,7 +189,8 @@ def _refuse_foreign_syntax(path: patches.Path, current: patches.Json) -> None:
     """Raises click.UsageError if a path to set appears to use another tool's syntax."""
     known = _known_levels(current, path)
     meant = _other_reading(path)
-    if not known and (inner := _within_section(meant)) and inner != meant:
+    inner = _within_section(meant)
+    if not known and inner and inner != meant:
         raise click.UsageError(
             f"{quoted(path)}: a PATH begins inside the section, so write {quoted(inner)}. `device set`"
             f" changes desired, and `device sync` reported. {_LITERAL}"
@@ -201,7 +210,8 @@ def _right_spelling(path: patches.Path, current: patches.Json, *, may_be_new: bo
     Returns an empty string if there is nothing to suggest.
     """
     meant = _other_reading(path)
-    meant = meant if _known_levels(current, meant) else _within_section(meant)
+    if not _known_levels(current, meant):
+        meant = _within_section(meant)
     known = _known_levels(current, meant)
     value = patches.at(dict(current), meant[:known])
     if isinstance(value, list) and (known < len(meant) or "[]" in path[-1]):

@@ -112,7 +112,9 @@ def _may_prune(options: Options, namespace: str, kept: set[str], confirm: str | 
     lost = [each.name for each in run(managing.fetch_all(options, namespace)) if each.name not in kept]
     if not lost and confirm is None:
         return False
-    named = ", ".join(lost[:NAMED_MAX]) + ", ..." * (len(lost) > NAMED_MAX)
+    named = ", ".join(lost[:NAMED_MAX])
+    if len(lost) > NAMED_MAX:
+        named += ", ..."
     confirm_by_name(namespace, confirm, f"{count_text(len(lost), 'group')} ({named})")
     return True
 
@@ -130,7 +132,9 @@ def delete(
     The deletion is a rollout without stages, and `holdfast rollout undo` brings the group back.
     """
     if not dry_run:
-        members = run(managing.count_members(options, namespace, name)) if confirm is None else 0
+        members = 0
+        if confirm is None:
+            members = run(managing.count_members(options, namespace, name))
         confirm_by_name(name, confirm, f"group {name}, and its defaults on {count_text(members, 'device')}")
     follow = f"the group may have been deleted. See `holdfast group list -n {namespace}`"
     work = managing.delete(options, namespace, name, dry_run=dry_run, waits=wait)

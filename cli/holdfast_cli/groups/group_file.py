@@ -39,13 +39,13 @@ _SHAPE: Final = (
     '{"groups": [{"name": ..., "labels": {...}, "values": {...}}]}, or a [[groups]] table for each'
 )
 
-Place = json_document.Path
+Location = json_document.Path
 
 
 class _MistakeError(ValueError):
-    def __init__(self, place: Place, message: str) -> None:
+    def __init__(self, location: Location, message: str) -> None:
         super().__init__(message)
-        self.place = place
+        self.location = location
 
 
 def read(file: Path) -> list[Group]:
@@ -57,7 +57,9 @@ def read(file: Path) -> list[Group]:
     except (TextFileError, json_document.JsonError) as error:
         raise click.UsageError(f"{file}: {error}") from None
     except _MistakeError as error:
-        position = "" if is_toml or not error.place else f"{json_document.position_of(text, error.place)}: "
+        position = ""
+        if error.location and not is_toml:
+            position = f"{json_document.position_of(text, error.location)}: "
         raise click.UsageError(patches.printable(f"{file}: {position}{error}")) from None
     syntax_hints.warn_of_fields(each.values for each in groups)
     return groups
@@ -69,8 +71,9 @@ def _toml(text: str) -> Any:
     except RecursionError:
         raise _MistakeError((), f"it has more than {json_document.LEVELS_MAX} levels") from None
     except tomllib.TOMLDecodeError as error:
-        place = re.search(r"at line (\d+)", str(error))
-        line = text.split("\n")[int(place[1]) - 1 if place else -1]
+        match = re.search(r"at line (\d+)", str(error))
+        line_index = int(match[1]) - 1 if match else -1
+        line = text.split("\n")[line_index]
         raise _MistakeError((), f"not TOML: {error}, in {line[:60]!r}") from None
     except ValueError:
         raise _MistakeError((), "a number has too many digits: put it in quotes") from None
@@ -89,20 +92,22 @@ def _json(text: str) -> Any:
 
 def _groups(document: Any) -> list[Group]:
     groups: dict[str, Group] = {}
-    for count, (place, entry) in enumerate(_entries(document), 1):
+    for count, (location, entry) in enumerate(_entries(document), 1):
         name = entry.get("name") if isinstance(entry, dict) else None
-        title = f"group {name[:80]}" if isinstance(name, str) and name else f"group number {count}"
+        title = f"group number {count}"
+        if isinstance(name, str) and name:
+            title = f"group {name[:80]}"
         try:
             group = _group(entry)
         except _MistakeError as error:
-            raise _MistakeError((*place, *error.place), f"{title}: {error}") from None
+            raise _MistakeError((*location, *error.location), f"{title}: {error}") from None
         if group.name in groups:
-            raise _MistakeError(place, f"{title} is given twice")
+            raise _MistakeError(location, f"{title} is given twice")
         groups[group.name] = group
     return list(groups.values())
 
 
-def _entries(document: Any) -> list[tuple[Place, Any]]:
+def _entries(document: Any) -> list[tuple[Location, Any]]:
     """Finds the groups in an object with `groups`, in an array, or in the output of `group show`."""
     if isinstance(document, list):
         return [((at,), each) for at, each in enumerate(document)]
@@ -170,24 +175,24 @@ def _check_values(group: Group) -> None:
             raise _MistakeError(path, message)
 
 
-def _plain(value: Any, place: Place) -> Any:
+def _plain(value: Any, location: Location) -> Any:
     """Converts a parsed value to the types of JSON."""
-    if len(place) > json_document.LEVELS_MAX:
-        raise _MistakeError(place[:1], f"it has more than {json_document.LEVELS_MAX} levels")
+    if len(location) > json_document.LEVELS_MAX:
+        raise _MistakeError(location[:1], f"it has more than {json_document.LEVELS_MAX} levels")
     if isinstance(value, dict):
-        return {name: _plain(each, (*place, name)) for name, each in value.items()}
+        return {name: _plain(each, (*location, name)) for name, each in value.items()}
     if isinstance(value, list):
-        return [_plain(each, (*place, at)) for at, each in enumerate(value)]
+        return [_plain(each, (*location, at)) for at, each in enumerate(value)]
     if isinstance(value, Number):
-        return _number(value.replace("_", ""), place)
+        return _number(value.replace("_", ""), location)
     if value is None or isinstance(value, str | int):
         return value
-    raise _MistakeError(place, f"{patches.where(place)} is a date or time: put it in quotes")
+    raise _MistakeError(location, f"{patches.where(location)} is a date or time: put it in quotes")
 
 
-def _number(literal: str, place: Place) -> int | float:
+def _number(literal: str, location: Location) -> int | float:
     if re.fullmatch(r"-?[0-9]{1,400}", literal):
         return int(literal)
     if patches.loses_digits(literal):
-        raise _MistakeError(place, f"{patches.where(place)}: {patches.rounding_text(literal)}")
+        raise _MistakeError(location, f"{patches.where(location)}: {patches.rounding_text(literal)}")
     return float(literal)

@@ -30,9 +30,15 @@ _COLUMNS: Columns[Group] = {
     "NAME": "name",
     "PRIORITY": "priority",
     "SELECTION": lambda group: patches.printable(_selection_text(group) or "--all"),
-    "CANDIDATES": lambda group: [each.rollout + " (aborted)" * each.aborted for each in group.candidates],
+    "CANDIDATES": lambda group: [_candidate_name(each) for each in group.candidates],
     "VALUES": lambda group: cell(group.values),
 }
+
+
+def _candidate_name(candidate: Candidate) -> str:
+    if candidate.aborted:
+        return f"{candidate.rollout} (aborted)"
+    return candidate.rollout
 
 
 def _selection_text(group: Group) -> str:
@@ -51,13 +57,16 @@ def print_group(options: Options, namespace: str, group: Group, members: int, pr
         print_json(dataclasses.asdict(group) | {"members": members, "default_problems": problems})
         return
     listing = " ".join(filter(None, (_selection_text(group), "--default-problems")))
-    advice = f": see `holdfast device list {listing} -n {namespace}`" if problems else ""
+    problems_text = "none"
+    if problems:
+        advice = f"see `holdfast device list {listing} -n {namespace}`"
+        problems_text = f"{count_text(problems, 'device')}: {advice}"
     lines = [
         ("group", group.name),
         ("selection", _selection_text(group) or "--all"),
         ("priority", str(group.priority)),
         ("members", str(members)),
-        ("problems", count_text(problems, "device") + advice if problems else "none"),
+        ("problems", problems_text),
         *(("candidate", _candidate_text(namespace, each)) for each in group.candidates),
     ]
     for label, text in lines:
@@ -80,11 +89,17 @@ def print_aborted(namespace: str, groups: Sequence[Group]) -> None:
                 note(f"warning: group {group.name} has the change {_candidate_text(namespace, candidate)}")
 
 
+def _value_cell(fields: dict[patches.Path, Any], path: patches.Path) -> str:
+    if path not in fields:
+        return ""
+    return cell(fields[path]) or "(removed)"
+
+
 def _print_values(group: Group) -> None:
     """Prints a row for each field, with a column for the values and one for each candidate."""
     columns = [patches.fields(each) for each in (group.values, *(it.patch for it in group.candidates))]
     rows = [
-        (patches.where(path), *(cell(each[path]) or "(removed)" if path in each else "" for each in columns))
+        (patches.where(path), *(_value_cell(each, path) for each in columns))
         for path in sorted(set[patches.Path]().union(*columns))
     ]
     print_table(("FIELD", "VALUE", *(f"WITH {each.rollout}" for each in group.candidates)), rows)
@@ -117,18 +132,28 @@ def print_differences(differences: Sequence[Difference], unchanged: int) -> None
 def _title(difference: Difference) -> str:
     rollout = difference.rollout
     group = difference.after or difference.before
-    sign = "-" if difference.after is None else "+" if difference.before is None else "~"
-    selection = f" ({_selection_text(group) or '--all'})" if group else ""
+    if difference.after is None:
+        title = f"- {difference.name}"
+    elif difference.before is None:
+        title = f"+ {difference.name}"
+    else:
+        title = f"~ {difference.name}"
+    if group:
+        title += f" ({_selection_text(group) or '--all'})"
     pace = "at once" if rollout.stands else f"{rollout.limit} first"
-    started = "" if rollout.state == "planned" else f", rollout {rollout.name}"
-    return f"{sign} {difference.name}{selection}: {count_text(rollout.total, 'member')}, {pace}{started}"
+    title += f": {count_text(rollout.total, 'member')}, {pace}"
+    if rollout.state != "planned":
+        title += f", rollout {rollout.name}"
+    return title
 
 
 def _changes(difference: Difference) -> Iterator[str]:
     before = difference.before
     after = difference.after
-    if after and after.priority != (before.priority if before else 0):
-        yield f"priority {f'{before.priority} -> ' if before else ''}{after.priority}"
+    if after and before and after.priority != before.priority:
+        yield f"priority {before.priority} -> {after.priority}"
+    elif after and not before and after.priority != 0:
+        yield f"priority {after.priority}"
     old, new = (patches.fields(each.values) if each else {} for each in (before, after))
     for path in sorted(old.keys() | new.keys()):
         if path not in old:
@@ -144,8 +169,10 @@ def _replacement(old: Any, new: Any) -> str:
     texts = patches.dumps(old), patches.dumps(new)
     pairs = enumerate(zip(*texts, strict=False))
     first = next((at for at, (one, other) in pairs if one != other), min(map(len, texts)))
-    start = first - CELL_CHARS_MAX // 3 if first >= CELL_CHARS_MAX else 0
-    return " -> ".join("..." * bool(start) + cut(text[start:]) for text in texts)
+    if first < CELL_CHARS_MAX:
+        return " -> ".join(map(cut, texts))
+    start = first - CELL_CHARS_MAX // 3
+    return " -> ".join("..." + cut(text[start:]) for text in texts)
 
 
 def print_prospects(namespace: str, differences: Sequence[Difference], *, dry_run: bool) -> None:
@@ -162,7 +189,9 @@ def print_prospects(namespace: str, differences: Sequence[Difference], *, dry_ru
         note(f"the change of {count_text(staged, 'group')} counts once a worker has seen its stages pass")
     if running:
         note(running[0].problem or f"to follow the rollouts, run `holdfast rollout status -n {namespace}`")
-    elif refused := sum(each.rollout.counts["refused"] for each in differences):
+        return
+    refused = sum(each.rollout.counts["refused"] for each in differences)
+    if refused:
         advice = f"see `holdfast device list --default-problems -n {namespace}`"
         note(f"some values are withheld from {count_text(refused, 'member')}: {advice}")
     elif differences and standing == len(differences):

@@ -135,7 +135,9 @@ def start(
     has_priority = settings["priority"] is not None
     if (settings["group"] or has_priority) and not settings["standing"]:
         raise click.UsageError("--group and --priority describe a group: add --standing")
-    names = [*devices, *(device_lists.names_in(devices_from) if devices_from else ())]
+    names = [*devices]
+    if devices_from:
+        names += device_lists.names_in(devices_from)
     patch = _patch(words, file, unset, is_literal=literal)
     if not (patch or has_priority):
         raise click.UsageError("give PATH=VALUE, --file or --unset")
@@ -220,7 +222,9 @@ def excuse(
     They count neither as good nor as bad, and others take their places in the stage. Make sure first that the
     change is not why they are silent.
     """
-    names = [*devices, *(device_lists.names_in(devices_from) if devices_from else ())]
+    names = [*devices]
+    if devices_from:
+        names += device_lists.names_in(devices_from)
     if not names:
         raise click.UsageError("give the names of devices, or --devices-from")
     run(managing.excuse(options, namespace, name, names))

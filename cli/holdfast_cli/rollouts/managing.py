@@ -45,7 +45,8 @@ async def start(
             note("no device matches yet")
         if rollout.state != "planned":
             with waiting.after(f"rollout {name} has started"):
-                rollout = await (waiting.until_settled if waits else waiting.for_worker)(client, name)
+                wait = waiting.until_settled if waits else waiting.for_worker
+                rollout = await wait(client, name)
     showing.print_rollout(options, rollout)
     _check_success(rollout, waits=waits)
 
@@ -64,8 +65,13 @@ async def list_rollouts(options: Options, namespace: str) -> None:
 
 async def show(options: Options, namespace: str, name: str, outcomes: Sequence[str], *, waits: bool) -> None:
     async with open_client(options, namespace) as client:
-        rollout = await (waiting.until_settled(client, name) if waits else client.rollouts.get(name))
-        devices = [each async for each in client.rollouts.devices(name, outcomes)] if outcomes else []
+        if waits:
+            rollout = await waiting.until_settled(client, name)
+        else:
+            rollout = await client.rollouts.get(name)
+        devices = []
+        if outcomes:
+            devices = [each async for each in client.rollouts.devices(name, outcomes)]
     if outcomes:
         showing.print_devices(options, devices, f"no device is {' or '.join(outcomes)}")
     else:
@@ -85,12 +91,13 @@ async def change(options: Options, namespace: str, name: str, action: str) -> No
         kept = []
         with waiting.after(f"the {action} is stored"):
             if action != "pause":
-                rollout = await (waiting.for_worker if action == "resume" else waiting.until_settled)(
-                    client, name
-                )
+                wait = waiting.for_worker if action == "resume" else waiting.until_settled
+                rollout = await wait(client, name)
             if rollout.state == "undone" and any(rollout.verdicts[each] for each in _NOT_RESTORED):
                 kept = [each async for each in client.rollouts.devices(name, _NOT_RESTORED)]
-    more = {"kept": list(map(showing.device_fields, kept))} if action == "undo" else {}
+    more = {}
+    if action == "undo":
+        more["kept"] = list(map(showing.device_fields, kept))
     showing.print_rollout(options, rollout, more)
     if kept and not options.is_json:
         _print_not_restored(options, rollout, kept)
@@ -109,7 +116,8 @@ async def change(options: Options, namespace: str, name: str, action: str) -> No
             f" see `holdfast rollout status {name} --devices bad --devices unknown -n {namespace}`."
             " MQTT devices are not told about deletions, so set a value for any field that had none before"
         )
-    if rollout.state == "undone" and (gone := rollout.counts["deleted"]):
+    if rollout.state == "undone" and rollout.counts["deleted"]:
+        gone = rollout.counts["deleted"]
         raise CommandError(
             f"the documents of {count_text(gone, 'device')} were deleted after rollout {name} had changed"
             " them, so they could not be restored. If those devices are in use, set their values by hand"
@@ -147,12 +155,14 @@ def _print_not_restored(options: Options, rollout: Rollout, devices: Sequence[Ro
 def _check_success(rollout: Rollout, *, waits: bool) -> None:
     if waits and rollout.state in {"aborted", "undone"}:
         raise CommandError(failure_text(rollout.name, rollout.state, rollout.reason))
-    if waits and rollout.state == "standing" and (count := rollout.counts["refused"]):
+    if waits and rollout.state == "standing" and rollout.counts["refused"]:
+        count = rollout.counts["refused"]
         raise CommandError(
             f"rollout {rollout.name} stands, but its values do not fit {count_text(count, 'member')}:"
             f" see `holdfast device list --default-problems -n {rollout.namespace}`"
         )
-    if waits and rollout.state == "done" and (count := rollout.counts["kept"]):
+    if waits and rollout.state == "done" and rollout.counts["kept"]:
+        count = rollout.counts["kept"]
         raise CommandError(
             f"rollout {rollout.name} is done, but {count_text(count, 'device')} still"
             " reported a deleted value."

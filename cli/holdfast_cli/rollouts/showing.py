@@ -23,9 +23,15 @@ _FLAGS = ("heard_again", "mute_firmware", "standing")
 _DEVICE_COLUMNS: Columns[RolloutDevice] = {
     "DEVICE": ("device", patches.printable),
     "VERDICT": "verdict",
-    # A device that only waits for its turn has no detail.
-    "WHY": lambda each: patches.printable(each.detail or (each.outcome if each.verdict == UNKNOWN else "")),
+    "WHY": lambda each: patches.printable(_why_text(each)),
 }
+
+
+def _why_text(device: RolloutDevice) -> str:
+    """A device that only waits for its turn has no detail."""
+    if not device.detail and device.verdict == UNKNOWN:
+        return device.outcome
+    return device.detail
 
 
 def print_rollout(options: Options, rollout: Rollout, more: dict[str, Any] | None = None) -> None:
@@ -33,20 +39,23 @@ def print_rollout(options: Options, rollout: Rollout, more: dict[str, Any] | Non
     if options.is_json:
         print_json(dataclasses.asdict(rollout) | (more or {}))
         return
-    is_planned = rollout.state == "planned"
+    title = rollout.name
+    state = "planned (dry run: nothing was changed)"
+    if rollout.state != "planned":
+        title += f", started {time_text(rollout.created_ms)}"
+        state = rollout.state
+    has_stages = rollout.state in {"planned", "running", "paused"} and not rollout.stands
     status = f"holdfast rollout status {rollout.name} -n {rollout.namespace}"
     unhappy = " ".join(f"--devices {verdict}" for verdict in (BAD, UNKNOWN) if rollout.verdicts[verdict])
     lines = {
-        "rollout": rollout.name + ("" if is_planned else f", started {time_text(rollout.created_ms)}"),
-        "state": "planned (dry run: nothing was changed)" if is_planned else rollout.state,
+        "rollout": title,
+        "state": state,
         "group": group_text(rollout),
         "reason": rollout.reason,
         "problem": rollout.problem,
         "waits for": not rollout.problem and rollout.waits_for,
         "devices": _devices_text(rollout),
-        "stage": rollout.state in {"planned", "running", "paused"}
-        and not rollout.stands
-        and _stage_text(rollout),
+        "stage": has_stages and _stage_text(rollout),
         "desired": patches.dumps(rollout.desired),
         "selection": selection_text(rollout.plan["selection"]),
         "rules": _rules_text(rollout.plan),
@@ -86,8 +95,9 @@ def _devices_text(rollout: Rollout) -> str:
     total = sum(rollout.counts.values())
     if not total:
         return "0"
-    is_final = rollout.state in ENDS and not rollout.recounted
-    return f"{total}{' at its end' if is_final else ''}: {counts_text(rollout)}"
+    if rollout.state in ENDS and not rollout.recounted:
+        return f"{total} at its end: {counts_text(rollout)}"
+    return f"{total}: {counts_text(rollout)}"
 
 
 def group_text(rollout: Rollout) -> str:
@@ -96,41 +106,60 @@ def group_text(rollout: Rollout) -> str:
     priority = rollout.plan["priority"]
     if not name:
         return ""
-    if rollout.state == "standing" and (refused := rollout.counts.get("refused")):
-        effect = f"is withheld from {count_text(refused, 'member')}, and has reached all others"
-    elif rollout.state == "standing":
-        effect = "has reached the documents of all members"
-    elif rollout.state == "planned":
-        effect = "would count " + ("at once" if rollout.stands else "for all members after the last stage")
-    elif rollout.state in {"aborting", "aborted"}:
-        effect = "counts only for the members that had fetched it"
-    elif rollout.state in {"undoing", "undone"}:
-        effect = "counts for nobody"
-    else:
-        effect = STANDS if rollout.stands else "counts only for the members of the stages so far"
+    effect = _effect_text(rollout)
     if rollout.state in {"aborting", "undoing"}:
         effect += ". Every sync obeys that, and other reads once a worker has rewritten the members"
-    return f"{name}{'' if priority is None else f' with priority {priority}'}: the change {effect}"
+    if priority is None:
+        return f"{name}: the change {effect}"
+    return f"{name} with priority {priority}: the change {effect}"
+
+
+def _effect_text(rollout: Rollout) -> str:
+    refused = rollout.counts.get("refused")
+    match rollout.state:
+        case "standing" if refused:
+            effect = f"is withheld from {count_text(refused, 'member')}, and has reached all others"
+        case "standing":
+            effect = "has reached the documents of all members"
+        case "planned" if rollout.stands:
+            effect = "would count at once"
+        case "planned":
+            effect = "would count for all members after the last stage"
+        case "aborting" | "aborted":
+            effect = "counts only for the members that had fetched it"
+        case "undoing" | "undone":
+            effect = "counts for nobody"
+        case _ if rollout.stands:
+            effect = STANDS
+        case _:
+            effect = "counts only for the members of the stages so far"
+    return effect
 
 
 def _stage_text(rollout: Rollout) -> str:
-    if rollout.limit >= rollout.total:
-        return f"{rollout.stage}, the last: all devices" + (
-            ", without a canary" if rollout.stage == 1 else ""
-        )
-    return f"{rollout.stage}, with up to {count_text(rollout.limit, 'device')}"
+    if rollout.limit < rollout.total:
+        return f"{rollout.stage}, with up to {count_text(rollout.limit, 'device')}"
+    text = f"{rollout.stage}, the last: all devices"
+    if rollout.stage == 1:
+        text += ", without a canary"
+    return text
 
 
 def selection_text(chosen: dict[str, Any]) -> str:
     """Formats the selection as options of `device list`."""
-    words = ["--prefix", chosen["prefix"]] if chosen["prefix"] else []
+    words = []
+    if chosen["prefix"]:
+        words += ["--prefix", chosen["prefix"]]
     for name, value in sorted(chosen["labels"].items()):
         words += ["--label", f"{name}={value}"]
     for condition in chosen.get("where", ()):
         words += ["--where", condition]
-    words += ["--differs"] if chosen.get("differs") else []
-    words += ["--silent-for", span_text(chosen["silent_ms"])] if chosen.get("silent_ms") else []
-    words += ["--default-problems"] if chosen.get("default_problems") else []
+    if chosen.get("differs"):
+        words.append("--differs")
+    if chosen.get("silent_ms"):
+        words += ["--silent-for", span_text(chosen["silent_ms"])]
+    if chosen.get("default_problems"):
+        words.append("--default-problems")
     return shlex.join(words)
 
 

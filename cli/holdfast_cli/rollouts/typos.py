@@ -57,15 +57,19 @@ def warnings(patch: patches.Json, sample: list[Device]) -> list[str]:
     """Returns a warning for each field that the sampled devices lack, or have with another type."""
     sections = [dict(section) for device in sample for section in (device.desired, device.reported)]
     known = {syntax_hints.quoted(path) for section in sections for path in patches.fields(section)}
+    if not known:
+        return []
     messages = []
-    for path, value in patches.fields(patch).items() if known else ():
+    for path, value in patches.fields(patch).items():
         name = syntax_hints.quoted(path)
-        values = [each for section in sections if (each := patches.at(section, path)) is not None]
+        found = (patches.at(section, path) for section in sections)
+        values = [each for each in found if each is not None]
         kinds = [syntax_hints.KINDS[type(each)] for each in values]
         if not values:
             guess = "".join(f". Did you mean {each}?" for each in difflib.get_close_matches(name, known, 1))
             messages.append(f"{name} was not found in a sample of {count_text(len(sample), 'device')}{guess}")
-        elif value is not None and (kind := syntax_hints.KINDS[type(value)]) not in kinds:
+        elif value is not None and syntax_hints.KINDS[type(value)] not in kinds:
+            kind = syntax_hints.KINDS[type(value)]
             others = f"the devices have {kinds[0]}, such as {showing.cell(values[0])}"
             messages.append(f"{name} gets {kind}, but {others}")
     return messages

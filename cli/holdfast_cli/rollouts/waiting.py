@@ -51,7 +51,8 @@ async def _lacks_worker(client: Client, rollout: Rollout) -> bool:
 async def for_worker(client: Client, name: str) -> Rollout:
     """Waits up to WORKER_S for a worker to run the rollout, and returns its latest state."""
     for _ in range(int(WORKER_S / POLL_S)):
-        if not await _lacks_worker(client, rollout := await client.rollouts.get(name)):
+        rollout = await client.rollouts.get(name)
+        if not await _lacks_worker(client, rollout):
             break
         await asyncio.sleep(POLL_S)
     return rollout
@@ -75,8 +76,10 @@ async def until_settled(client: Client, name: str) -> Rollout:
                 f"{rollout.state} {name}: {showing.counts_text(rollout)}. It waits for {rollout.waits_for}"
             )
             text = rollout.problem or progress
-            if rollout.problem and (effect := showing.group_text(rollout)):
-                text += f". Group {effect}"
+            if rollout.problem:
+                effect = showing.group_text(rollout)
+                if effect:
+                    text += f". Group {effect}"
             if not await _lacks_worker(client, rollout):
                 worked_at = clock()
         except HoldfastError as failure:

@@ -164,7 +164,9 @@ class Rollouts:
                 first = first or rollout
                 if rollout.is_settled:
                     break
-                why = f"it is {rollout.state}" + (f": {rollout.problem}" if rollout.problem else "")
+                why = f"it is {rollout.state}"
+                if rollout.problem:
+                    why += f": {rollout.problem}"
             except HoldfastError as exc:
                 if not is_transient(exc.reason):
                     raise
@@ -240,8 +242,10 @@ def _unless_empty(chosen: DeviceSelection, all_devices: bool) -> DeviceSelection
 
 
 def _names(devices: Iterable[str] | None) -> list[str]:
-    names = [] if devices is None else texts_of(devices, "devices")
-    if devices is not None and not names:
+    if devices is None:
+        return []
+    names = texts_of(devices, "devices")
+    if not names:
         raise invalid("devices", "is empty, so it matches no device. For all devices, leave it out")
     return names
 

@@ -57,7 +57,8 @@ def _percent(given: object, field: str, other: str = "") -> float:
     """Parses a percentage. A bare number is rejected, because 0.5 could mean 50% or 0.5%."""
     if given in (0, "0"):
         return 0
-    if not isinstance(given, str) or not (matched := _PERCENT.fullmatch(given)):
+    matched = _PERCENT.fullmatch(given) if isinstance(given, str) else None
+    if not matched:
         raise invalid(field, f'must be a share such as "5%"{other}, not {given!r}')
     return float(matched[1])
 

@@ -25,7 +25,8 @@ class ConnectedCluster:
     """The cluster of a job's client."""
 
     def __init__(self, run: Run) -> None:
-        self._run, self.admin = run, admin_of(run.client)
+        self._run = run
+        self.admin = admin_of(run.client)
 
     async def ranges_of(self, prefix: str) -> list[KeyRange]:
         return await listable_ranges(self._run.client, prefix)

@@ -34,8 +34,8 @@ from holdfast.v1.rollouts_pb2 import (
 
 from holdfast_worker.rollout.cluster import Cluster, ConnectedCluster
 from holdfast_worker.rollout.pace import IDLE_REST_FACTOR, REST_FACTOR, WRITING_REST_FACTOR, Pace
+from holdfast_worker.rollout.permits import Permits
 from holdfast_worker.rollout.search import Search, Totals, devices_in
-from holdfast_worker.rollout.slots import Slots
 from holdfast_worker.rollout.stages import Settings, State, Tally, decide
 from holdfast_worker.run import Run, StoppedError
 
@@ -44,7 +44,7 @@ UPGRADE_POLL_S: Final = 2.0
 BATCH_S: Final = 0.25
 """A step covers as many devices as the rate allows in this time."""
 COUNTED_PER_S: Final = 1000
-"""A pessimistic number of devices, which only orders the counts that wait for a slot."""
+"""A pessimistic number of devices, which only orders the counts that wait for a permit."""
 
 Actions = Mapping[Any, Action]
 """What to do with the devices that have each `Outcome` or `Vacancy`."""
@@ -87,9 +87,10 @@ class Rollout:
         self._clock = asyncio.get_running_loop().time
         self._pace = Pace(self._plan, self._clock)
         self._give_at = 0.0
-        self._must_count_refusals, self._refusals_stage = False, 0  # the last stage that has counted them
-        self._counting: Slots = run.shared.setdefault((Slots, "counting", run.job.namespace), Slots())
-        self._giving: Slots = run.shared.setdefault((Slots, "giving", run.job.namespace), Slots())
+        self._must_count_refusals = False
+        self._refusals_stage = 0  # the last stage that has counted them
+        self._counting: Permits = run.shared.setdefault((Permits, "counting", run.job.namespace), Permits())
+        self._giving: Permits = run.shared.setdefault((Permits, "giving", run.job.namespace), Permits())
         self._search: Search | None = None
         self._searched = 0, 0, b""  # the stage, search and page at which `_search` stands
         self._batch_size = max(1, min(BATCH_MAX, int(self._plan.rate * BATCH_S)))
@@ -146,22 +147,32 @@ class Rollout:
         while not (self._has_stood or state.ended or state.reason):
             capacity = state.capacity
             if self._clock() >= self._pace.count_at:
-                rest_factor = WRITING_REST_FACTOR if capacity else REST_FACTOR
-                await self._judge_stage(IDLE_REST_FACTOR if state.problem else rest_factor)
+                await self._judge_stage(self._rest_factor())
             elif capacity and self._clock() >= self._give_at:
                 # The shortest stage goes first, so that few are half written and need long counts meanwhile.
-                async with self._giving.one(capacity, self._pace.unjudged_s_max) as has_slot:
-                    if has_slot:
+                async with self._giving.one(capacity, self._pace.unjudged_s_max) as has_permit:
+                    if has_permit:
                         await self._give(capacity)
             else:
-                due_at = min(self._give_at, self._pace.count_at) if capacity else self._pace.count_at
+                due_at = self._pace.count_at
+                if capacity:
+                    due_at = min(self._give_at, due_at)
                 await asyncio.sleep(due_at - self._clock())
+
+    def _rest_factor(self) -> int:
+        if self._state.problem:
+            return IDLE_REST_FACTOR
+        if self._state.capacity:
+            return WRITING_REST_FACTOR
+        return REST_FACTOR
 
     async def _judge_stage(self, rest_factor: int) -> None:
         """Counts the devices that were written, and all others only if the decision depends on them."""
         state = self._state
-        # A member that has lost a group's change may want it again, so it gives up its place in any stage.
-        actions = _REFILL if self._plan.standing or state.limit < self._settings.total else {}
+        # A member that has lost a group's change may want it again, so it gives up its slot in any stage.
+        actions: Actions = {}
+        if self._plan.standing or state.limit < self._settings.total:
+            actions = _REFILL
         if self._plan.standing and state.problem:  # a group must get its defaults in the end
             actions = dict.fromkeys(Vacancy, Action.REFILL)
         tally = await self._count(rest_factor, actions, only_marked=True)
@@ -169,7 +180,8 @@ class Rollout:
             state.passed = True
             state.problem = ""
             return
-        decide(tried := copy.copy(state), self._plan, self._settings, tally)
+        tried = copy.copy(state)
+        decide(tried, self._plan, self._settings, tally)
         # Perhaps nobody is waiting any more. Or somebody is again, for a change that no device has kept.
         is_stuck = tried.problem and (self._clock() >= self._pace.check_at or not tally.have_it)
         if tried.passed or tried.ended or is_stuck or self._must_count_refusals:
@@ -210,13 +222,14 @@ class Rollout:
         state.page = search.page
         if search.is_over:
             self._search = None
-            state.search = state.search + 1
+            state.search += 1
         self._searched = state.stage, state.search, state.page
         devices = [each.device for each in devices_in(pages)]
         if devices:
             state.news_ms = state.enough_ms = 0
             is_fast = size == BATCH_MAX and capacity >= 2 * size  # so the next step follows at once
-            async with search.looking_ahead(size, survey) if is_fast else nullcontext():
+            looking_ahead = search.looking_ahead(size, survey) if is_fast else nullcontext()
+            async with looking_ahead:
                 await self._step(Action.GIVE, devices)
 
     async def _ranges(self) -> list[KeyRange]:
@@ -227,7 +240,9 @@ class Rollout:
     async def _end(self, ended: str, actions: Actions) -> None:
         state = self._state
         only_marked = not self._has_stood  # or it has also reached devices without a mark
-        await self._count(0, _REWRITE if self._plan.standing else actions, only_marked=only_marked)
+        if self._plan.standing:
+            actions = _REWRITE
+        await self._count(0, actions, only_marked=only_marked)
         while ended == "undone":
             state.counts = _with_refusals(state.counts)
             if not state.counts.get(Outcome.REVERTING):
@@ -243,11 +258,11 @@ class Rollout:
     async def _count(self, rest_factor: int, actions: Actions, *, only_marked: bool = False) -> Tally:
         """Counts the devices by outcome, and applies `actions` to those with a matching outcome."""
         state = self._state
-        freed = self._state.freed
+        freed = state.freed  # the pass may free more
         totals = await self._visit(actions, only_marked=only_marked)
         unmarked = None if only_marked else totals.unmarked
         if not self._has_stood:
-            totals.counts[DELETED] = max(0, state.given - freed - totals.places)
+            totals.counts[DELETED] = max(0, state.given - freed - totals.slots)
         if self._is_running:
             self._excuse_deleted(totals.counts)
         state.complete(totals.counts, unmarked, self._settings)
@@ -265,14 +280,15 @@ class Rollout:
 
     async def _visit(self, actions: Actions, *, only_marked: bool) -> Totals:
         """Makes the pass of a count."""
-        search, totals = Search([EVERYWHERE], b""), Totals()  # one page is usually enough
+        search = Search([EVERYWHERE], b"")  # one page is usually enough
+        totals = Totals()
         survey = partial(self._survey, actions, only_marked=only_marked)
         is_paced = actions is _REWRITE and self._is_running
         due_at = self._count_due_at(actions)
         limit = self._batch_size if is_paced else BATCH_MAX
         while not search.is_over:
             async with self._counting.one(due_at):
-                began = self._clock()  # the wait for a slot must not prolong the pause after the count
+                began = self._clock()  # the wait for a permit must not prolong the pause after the count
                 pages = await search.next_pages(limit, survey)
                 busy_s = self._clock() - began
             if not totals.began_ms and not search.is_over:
@@ -285,8 +301,9 @@ class Rollout:
             listed = [each for each in devices_in(pages) if each.outcome in actions]
             if listed:
                 if is_paced:
-                    await self._wait_for_rate(len(listed))  # here it holds no slot
-                async with self._counting.one(due_at := self._count_due_at(actions)):
+                    await self._wait_for_rate(len(listed))  # here it holds no permit
+                due_at = self._count_due_at(actions)
+                async with self._counting.one(due_at):
                     totals.replace(listed, await self._act(actions, listed))
             self._report()
         return totals
@@ -303,12 +320,14 @@ class Rollout:
         self._give_at = self._clock() + devices / self._plan.rate
 
     def _count_due_at(self, actions: Actions) -> float:
-        """The earliest count gets the next slot, so a short one passes long ones, but not for ever.
+        """The earliest count gets the next permit, so a short one passes long ones, but not for ever.
 
         A pass that takes the change back lets none go first.
         """
         is_taking_back = actions and not self._is_running
-        return self._clock() + (0 if is_taking_back else self._state.given / COUNTED_PER_S)
+        if is_taking_back:
+            return self._clock()
+        return self._clock() + self._state.given / COUNTED_PER_S
 
     async def _act(self, actions: Actions, devices: Iterable[RolloutDevice]) -> Counter[str]:
         """Applies to each device the action for its outcome, and returns the counts of their new outcomes."""
@@ -335,9 +354,10 @@ class Rollout:
         The step is saved before it runs.
         """
         state = self._state
+        assert not state.batch or action is Action.WITHDRAW, "the last step is finished or withdrawn"
         if action is Action.GIVE:
             await self._wait_for_rate(len(devices))
-        state.step = state.step + 1
+        state.step += 1
         state.action = action.value
         state.batch = devices
         await self._save()

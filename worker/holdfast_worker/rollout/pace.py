@@ -29,12 +29,13 @@ class Pace:
     Attributes:
         count_at: The earliest time for any count.
         check_at: When all devices are counted again, even if nothing seems to have changed.
-        unjudged_s_max: How long it may wait for a slot before it counts instead.
+        unjudged_s_max: How long it may wait for a permit before it counts instead.
     """
 
     def __init__(self, plan: RolloutPlan, clock: Callable[[], float]) -> None:
         self.count_at = self.check_at = 0.0
-        self._clock, self.unjudged_s_max = clock, max(REST_S_MAX, plan.deadline_ms / 4000)
+        self.unjudged_s_max = max(REST_S_MAX, plan.deadline_ms / 4000)
+        self._clock = clock
         self._spare_s = min(plan.soak_ms, plan.deadline_ms) / 10_000  # a delay that hardly slows a stage
 
     def rest_after(self, busy_s: float, rest_factor: int, *, is_whole: bool) -> None:

@@ -44,7 +44,11 @@ class Search:
         """Returns a page from each of a few shards. Together they list up to `count` devices."""
         ahead = self._ahead
         self._ahead = None
-        pages = ahead[1] if ahead and ahead[0] == count else await self._read(count, survey)
+        if ahead and ahead[0] == count:
+            pages = ahead[1]
+        else:
+            pages = await self._read(count, survey)
+        assert len(pages) <= len(self._left), "each page is the first of one range that is left"
         rests = [KeyRange(page.next, places.end) for page, places in zip(pages, self._left, strict=False)]
         self._left[: len(pages)] = [rest for rest in rests if rest.start and not rest.is_empty()]
         return pages
@@ -76,13 +80,17 @@ class Totals:
 
     Attributes:
         began_ms, ended_ms: The cluster's time at the first page and at the last.
+        slots: The devices that hold a slot in a stage, which a page calls `places`.
         stands: As in RolloutsSurveyResponse.
         busy_s: How long the pages took to read.
     """
 
     def __init__(self) -> None:
-        self.counts, self.unmarked = Counter[str](), Counter[str]()
-        self.kept_bad = self.began_ms = self.ended_ms = self.places = 0
+        self.counts = Counter[str]()
+        self.unmarked = Counter[str]()
+        self.kept_bad = 0
+        self.slots = 0
+        self.began_ms = self.ended_ms = 0
         self.busy_s = 0.0
         self.stands = False
 
@@ -92,9 +100,10 @@ class Totals:
             self.counts.update(dict(page.counts))
             self.unmarked.update(dict(page.unmarked))
             self.kept_bad += page.kept_bad
-            self.places += page.places
+            self.slots += page.places
             self.stands |= page.stands
-            self.began_ms, self.ended_ms = self.began_ms or page.now_ms, max(self.ended_ms, page.now_ms)
+            self.began_ms = self.began_ms or page.now_ms
+            self.ended_ms = max(self.ended_ms, page.now_ms)
 
     def replace(self, devices: Sequence[RolloutDevice], outcomes: Mapping[str, int]) -> None:
         """Counts listed devices by the outcomes that a step has given them."""

@@ -1,7 +1,7 @@
 """The saved state of a rollout, and the decision after each count of its devices.
 
 Invariants:
-- `places` never exceeds `limit`. A device that has fetched the change keeps its place.
+- `slots` never exceeds `limit`. A device that has fetched the change keeps its slot.
 - `limit` is the canary's size, or at most 2 * growth * the number of devices that have answered.
 - No stage grows, and the last does not end, while a device that has fetched the change is not judged.
 - Only a device that has kept the change, and was heard after its soak time, counts in its favour.
@@ -73,8 +73,8 @@ class State(Struct, kw_only=True):
         awaited: Some of those devices.
         awaited_outcome: The outcome that they have.
         given: How many devices have ever been given the change, not counting `batch`.
-        freed: How many of them have lost it, and have given up their place.
-        replaced: How many of them are excused or have diverged, so that others may take their places.
+        freed: How many of them have lost it, and have given up their slot.
+        replaced: How many of them are excused or have diverged, so that others may take their slots.
         deleted_before: How many of them had been deleted at the start of the stage.
         search: How many searches of this stage are finished.
         page: Where the current search continues.
@@ -117,14 +117,15 @@ class State(Struct, kw_only=True):
     passed_over: dict[str, int] = {}
 
     @property
-    def places(self) -> int:
+    def slots(self) -> int:
+        """How many slots of the stages are taken."""
         return self.given - self.freed - self.replaced
 
     @property
     def capacity(self) -> int:
         """How many more devices may receive the change now, in the rollout's current stage."""
         if self.search < SEARCHES:
-            return max(0, self.limit - self.places)
+            return max(0, self.limit - self.slots)
         return 0
 
     def next_search(self, settings: Settings) -> int:
@@ -135,15 +136,16 @@ class State(Struct, kw_only=True):
         if self.limit >= settings.total:
             self.search = SEARCHES - 1
         cuts = (cut for at, cut in enumerate(settings.cuts) if settings.canary << at >= self.limit)
-        return (next(cuts, RANK_MAX), RANK_MAX, RANK_MAX + 1)[self.search]
+        rank_max_by_search = (next(cuts, RANK_MAX), RANK_MAX, RANK_MAX + 1)
+        return rank_max_by_search[self.search]
 
     def free(self, count: int) -> None:
-        """Makes places available for other devices."""
+        """Makes slots available for other devices."""
         self.freed += count
         self.search_again()
 
     def replace(self, count: int) -> None:
-        """Makes sure that this many devices in all have left their places to others."""
+        """Makes sure that this many devices in all have left their slots to others."""
         if count > self.replaced:
             self.replaced = count
             self.search_again()
@@ -212,8 +214,9 @@ class Tally(NamedTuple):
     @property
     def replaceable(self) -> int:
         """The number of devices that will prove nothing, and show no sign of harm."""
-        diverged = 0 if self.is_rejected else self.counts[Outcome.DIVERGED]
-        return self.counts[Outcome.EXCUSED] + diverged
+        if self.is_rejected:
+            return self.counts[Outcome.EXCUSED]
+        return self.counts[Outcome.EXCUSED] + self.counts[Outcome.DIVERGED]
 
     @property
     def answered(self) -> int:
@@ -243,7 +246,7 @@ def decide(state: State, plan: RolloutPlan, settings: Settings, tally: Tally) ->
     state.problem = ""
     state.replace(tally.replaceable)
     # The first few answers must not decide alone, so they count as a share of the whole canary.
-    if _has_failed(state, plan, tally, max(tally.fetched, min(settings.canary, state.places))):
+    if _has_failed(state, plan, tally, max(tally.fetched, min(settings.canary, state.slots))):
         return
     if state.capacity:
         state.stop_waiting()
@@ -253,13 +256,16 @@ def decide(state: State, plan: RolloutPlan, settings: Settings, tally: Tally) ->
 
 def _trial_ms(plan: RolloutPlan) -> int:
     """Returns the time within which a device that has fetched the change is judged."""
-    return plan.deadline_ms * (1 + plan.heard_again) + plan.soak_ms
+    trial_ms = plan.deadline_ms + plan.soak_ms
+    if plan.heard_again:
+        trial_ms += plan.deadline_ms
+    return trial_ms
 
 
 def _judge_stage(state: State, plan: RolloutPlan, tally: Tally) -> None:
-    has_places = state.places < state.limit
-    is_last = not tally.counts[Outcome.WAITING] or (has_places and state.has_searched_again)
-    if has_places and not is_last:
+    has_slots = state.slots < state.limit
+    is_last = not tally.counts[Outcome.WAITING] or (has_slots and state.has_searched_again)
+    if has_slots and not is_last:
         state.search = 0
         state.has_searched_again = True
     elif not _has_passed(state, plan, tally, is_last=is_last):
@@ -347,7 +353,7 @@ def _is_lost(state: State, plan: RolloutPlan, tally: Tally) -> bool:
     if not plan.standing:
         state.reason = loss
         return True
-    if state.places >= state.limit:
+    if state.slots >= state.limit:
         return False
     state.wait_for(Outcome.OVERRIDDEN, tally.ended_ms)
     state.problem = (  # later members would get it untried
@@ -364,7 +370,7 @@ def _lacks_answers(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bo
     answered = tally.answered
     needed = state.limit + 1
     if is_last:
-        answered += tally.counts[Outcome.DIVERGED]  # nobody is left to take their places
+        answered += tally.counts[Outcome.DIVERGED]  # nobody is left to take their slots
         needed = max(1, tally.have_it + tally.counts[DELETED])
     if _allowed(plan, answered) >= needed:
         return False
@@ -377,7 +383,7 @@ def _lacks_answers(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bo
         return True
     state.wait_for(Outcome.PENDING, tally.ended_ms)
     state.problem = (
-        f"only {answered} of the {state.places} devices that were given the change have answered."
+        f"only {answered} of the {state.slots} devices that were given the change have answered."
         f" It continues when {math.floor((needed - 1) / (2 * plan.growth)) + 1} have. If the others stay"
         f" offline, excuse them, so that others take their places. If they are overridden, {_START_AGAIN}"
     )
@@ -421,9 +427,13 @@ def _is_settled(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool)
     if is_last:  # nothing is judged after it, so the pending devices must be too few to abort it
         doubtful = tally.counts[Outcome.PENDING] + tally.counts[Outcome.FAILED]
         is_enough &= 100 * doubtful <= plan.max_failures_percent * tally.have_it
-    state.enough_ms = (state.enough_ms or tally.ended_ms) if is_enough else 0
+    if is_enough:
+        state.enough_ms = state.enough_ms or tally.ended_ms
+    else:
+        state.enough_ms = 0
     if not state.news_ms or tally.fetched > state.fetched:
-        state.news_ms, state.fetched = tally.ended_ms, max(state.fetched, tally.fetched)
+        state.news_ms = tally.ended_ms
+        state.fetched = max(state.fetched, tally.fetched)
     waited_ms = tally.began_ms - (state.enough_ms or state.news_ms)
     # Failures are also weighed while later devices are still trying.
     if tally.counts[Outcome.TRYING] and waited_ms < _trial_ms(plan):

@@ -1,8 +1,8 @@
 import asyncio
 import functools
 
-from holdfast_worker.rollout import slots
-from holdfast_worker.rollout.slots import Slots
+from holdfast_worker.rollout import permits
+from holdfast_worker.rollout.permits import Permits
 
 
 def in_a_loop(test):
@@ -10,14 +10,14 @@ def in_a_loop(test):
 
 
 class Users:
-    """Tasks that each keep their slot until they are cancelled."""
+    """Tasks that each keep their permit until they are cancelled."""
 
     def __init__(self):
-        self.slots, self.served, self.tasks = Slots(), [], {}
+        self.permits, self.served, self.tasks = Permits(), [], {}
 
     async def ask(self, priority):
         async def use():
-            async with self.slots.one(priority):
+            async with self.permits.one(priority):
                 self.served.append(priority)
                 await asyncio.Event().wait()
 
@@ -31,7 +31,7 @@ class Users:
 
 
 @in_a_loop
-async def test_a_free_slot_goes_to_the_lowest_priority_that_still_waits():
+async def test_a_free_permit_goes_to_the_lowest_priority_that_still_waits():
     users = Users()
     for priority in (9, 8, 7, 1, 2):
         await users.ask(priority)
@@ -49,8 +49,8 @@ async def test_one_that_has_waited_in_vain_leaves_the_queue():
     for priority in (9, 8, 7):
         await users.ask(priority)
 
-    async with users.slots.one(1, timeout_s=0) as has_slot:
-        assert not has_slot
+    async with users.permits.one(1, timeout_s=0) as has_permit:
+        assert not has_permit
     assert users.served == [9, 8]
     await users.leave(9)
 
@@ -58,11 +58,11 @@ async def test_one_that_has_waited_in_vain_leaves_the_queue():
 
 
 @in_a_loop
-async def test_those_that_hang_lose_their_slots(monkeypatch):
-    monkeypatch.setattr(slots, "HELD_S_MAX", 0.01)
+async def test_those_that_hang_lose_their_permits(monkeypatch):
+    monkeypatch.setattr(permits, "HELD_S_MAX", 0.01)
     users = Users()
     for priority in (1, 2):
         await users.ask(priority)
 
-    async with users.slots.one(3, timeout_s=60) as has_slot:
-        assert has_slot
+    async with users.permits.one(3, timeout_s=60) as has_permit:
+        assert has_permit

@@ -11,13 +11,13 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
-SLOTS: Final = 2
+PERMITS: Final = 2
 HELD_S_MAX: Final = 5.0
-"""A rollout loses its slot after this time. It may be waiting for a shard that the others do not need."""
+"""A rollout loses its permit after this time. It may be waiting for a shard that the others do not need."""
 
 
-class Slots:
-    """A few slots, and a queue in which the lowest priority number goes first."""
+class Permits:
+    """A few permits, and a queue in which the lowest priority number goes first."""
 
     def __init__(self) -> None:
         self._holders: set[asyncio.Event] = set()
@@ -25,8 +25,9 @@ class Slots:
 
     @asynccontextmanager
     async def one(self, priority: float, timeout_s: float | None = None) -> AsyncIterator[bool]:
-        """Waits for a slot, and yields whether it has got one in time."""
-        self._queue[granted := asyncio.Event()] = priority
+        """Waits for a permit, and yields whether it has got one in time."""
+        granted = asyncio.Event()
+        self._queue[granted] = priority
         expiry = None
         try:
             self._grant()
@@ -46,7 +47,8 @@ class Slots:
         self._grant()
 
     def _grant(self) -> None:
-        while self._queue and len(self._holders) < SLOTS:
-            del self._queue[granted := min(self._queue, key=self._queue.__getitem__)]
+        while self._queue and len(self._holders) < PERMITS:
+            granted = min(self._queue, key=self._queue.__getitem__)
+            del self._queue[granted]
             self._holders.add(granted)
             granted.set()
