@@ -441,9 +441,10 @@ def run[Returned](
         return run_coroutine(work)  # type: ignore[no-any-return]
     except HoldfastError as error:
         if isinstance(error, admin_failures.UnansweredError):  # no node saw the request, so exit with 1
-            has_choice = isinstance(error, admin_failures.UnreachableError)
-            advice = " Use --endpoints HOST:PORT[,...] to choose other nodes" * has_choice
-            raise CommandError(error.message + advice) from None
+            message = error.message
+            if isinstance(error, admin_failures.UnreachableError):
+                message += " Use --endpoints HOST:PORT[,...] to choose other nodes"
+            raise CommandError(message) from None
         text = explain(error)
         if next_step and error.outcome is Outcome.REFUSED and error.reason is not Reason.NO_QUORUM:
             text += f"\nNext: {next_step}"

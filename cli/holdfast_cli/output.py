@@ -174,7 +174,9 @@ def _json_value(field: Any, value: Any) -> Any:
 def some_text(names: Sequence[str], count: int = 10) -> str:
     """Lists the first names, and says how many others there are."""
     listed = one_line(", ".join(names[:count]))
-    return listed + f" and {len(names) - count} more" * (len(names) > count)
+    if len(names) > count:
+        listed += f" and {len(names) - count} more"
+    return listed
 
 
 # ---- printing ----------------------------------------------------------------------

@@ -142,7 +142,9 @@ class Grants:
         administered = sorted(
             {where for kind, where, _ in self.permissions if kind == ADMIN} - {JOBS_NAMESPACE}
         )
-        own = [f"{part}{where}/" for where in administered for part in PARTS] + [WORKERS] * bool(administered)
+        own = [f"{part}{where}/" for where in administered for part in PARTS]
+        if administered:
+            own.append(WORKERS)
         prefixes = tuple(map(str.encode, own))
         return KeyPermissions(self._prefixes(READ, JOBS_NAMESPACE) + prefixes, prefixes)
 

@@ -27,6 +27,7 @@ from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.kinds import job_warning
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.logged_errors import logged_error
+from holdfast._shared.text import count_text
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE, NAMESPACE, KeyRange
 from holdfast.v1 import backup_pb2, cache_pb2, mirrors_pb2
@@ -270,7 +271,7 @@ async def _if_unchanged(jobs: Store, entries: Sequence[Entry], steps: list[Any])
 
 
 def _deleted_text(count: int) -> str:
-    return f"This also deletes {count} job{'s' * (count != 1)}"
+    return f"This also deletes {count_text(count, 'job')}"
 
 
 def _unreadable(risk: str, exc: HoldfastError) -> HoldfastError:

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.protocol.arguments import checked_namespace
+from holdfast._shared.text import count_text
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.units import Units
@@ -152,7 +153,7 @@ class RoleCalls:
         if space.mirror.incarnation and not dry_run:
             await self._survey(leading, await self._set(leading, space, NO_MIRROR))
         message = (
-            f"namespace {space.name} has {keys} key{'s' * (keys != 1)}, which a mirror would replace: use an"
+            f"namespace {space.name} has {count_text(keys, 'key')}, which a mirror would replace: use an"
             f" empty one, or {_overwrite_advice(space.name)}"
         )
         raise error(Reason.CONDITION_FAILED, message, field="overwrite")

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 
 from holdfast._shared.consumers import drop_advice, has_consumers_text, settings_error
 from holdfast._shared.device_rules import NO_RULES
+from holdfast._shared.text import count_text
 from holdfast.errors import Reason
 from holdfast.keys import KEY_BYTES_MAX, NAMESPACE
 from holdfast.units import HASH_BYTES
@@ -57,7 +58,7 @@ def create(content: Content, c: CreateNamespace) -> Result:
         content.shards[group] = StoredShard(
             group, c.namespace.name, part.start, part.end, part.replicas, epoch, kept=bool(part.start)
         )
-    explanation = f"namespace {c.namespace.name} has {len(c.shards)} shard{'s' * (len(c.shards) != 1)}"
+    explanation = f"namespace {c.namespace.name} has {count_text(len(c.shards), 'shard')}"
     return Answer(epoch, explanation, namespace=namespace)
 
 
@@ -313,7 +314,7 @@ def _remove(content: Content, name: str) -> Result:
     content.groups.pop(name, None)
     return Answer(
         content.step_epoch(),
-        f"namespace {name} and its {len(shards)} shard{'s' * (len(shards) != 1)} are deleted",
+        f"namespace {name} and its {count_text(len(shards), 'shard')} are deleted",
         namespace=namespace,
     )
 

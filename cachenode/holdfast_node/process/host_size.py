@@ -20,6 +20,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from holdfast._shared.text import count_text
 from holdfast_raft.platform import operating_system
 from holdfast_raft.platform.disk_errors import explain
 
@@ -53,7 +54,7 @@ def capacity(config: Config, root: Path = Path("/"), cpus: Collection[int] | Non
     """
     cores = len(cpus or operating_system.usable_cpus())
     hosts = max(len(config.nodes), len(config.seeds), _HOSTS_MIN) + 1  # allow for a replacement host
-    capacities = [HostCapacity(cores - cores // KERNEL_SHARE, f"{cores} core{'s' * (cores != 1)}")]
+    capacities = [HostCapacity(cores - cores // KERNEL_SHARE, count_text(cores, "core"))]
     if (quota := spare_cpu.quota_cores(root)) is not None:
         capacities.append(HostCapacity(int(quota), f"a CPU quota of {quota:.0%}"))
     if (size := memory.shared_limit_bytes(root)) is not None:

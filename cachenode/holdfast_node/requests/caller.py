@@ -243,7 +243,11 @@ class Caller:
             return ANONYMOUS
         identity = self._authorizer.identify(claim)
         name = f"{claim.name}/{quote(identity.device, safe='')}" if identity.device else identity.name
-        return ANONYMOUS if name == ANONYMOUS else f"{name}:{claim.token_id}{_CLEARED * self._is_cleared}"
+        if name == ANONYMOUS:
+            return ANONYMOUS
+        if self._is_cleared:
+            return f"{name}:{claim.token_id}{_CLEARED}"
+        return f"{name}:{claim.token_id}"
 
     @cached_property
     def batch_key(self) -> tuple[object, ...]:

@@ -210,7 +210,9 @@ def namespace_problems(space: pb.Namespace, shards: Sequence[Shard], view: Clust
     for group, size in kept.items() if space.budget_bytes else ():
         if (share := size.bytes / space.budget_bytes) > BUDGET_SHARE_MAX:
             text = f"shard {group} of {name} uses {_percent(share)} of its budget{which}, and never evicts"
-            yield Problem("shard-full", text + " them" * bool(which), group=group, namespace=name)
+            if which:
+                text += " them"
+            yield Problem("shard-full", text, group=group, namespace=name)
 
 
 def _kept(space: pb.Namespace, shard: Shard, view: ClusterView) -> Size:

@@ -214,10 +214,11 @@ class Gatherer:
         refresh_ms, now = max(REFRESH_MS_MIN, round(work_ms)), context.now()
         is_calm = self._is_led and view.is_served and not (self._stored and self._stored.plans)
         self._shared_until = now + SHARED_FOR * refresh_ms / 1000
-        self._calm_until = now + is_calm * SHARED_FOR * CALM_FACTOR * work_ms / 1000
+        calm_factor = CALM_FACTOR if is_calm else 0
+        self._calm_until = now + SHARED_FOR * calm_factor * work_ms / 1000
         view.next_at = self._calm_until + refresh_ms / 1000
         if asks_stored:
-            self._stored_until = began + is_calm * CALM_FACTOR * refresh_ms / 1000
+            self._stored_until = began + calm_factor * refresh_ms / 1000
         per_check = await collect_in_slices(map(list, self._checks(view, shards, spaces, wall_ms)))
         problems = sorted(chain.from_iterable(per_check), key=lambda each: (rank_of(each), each.kind))
         why = self._why_not_led(view)

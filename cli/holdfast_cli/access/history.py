@@ -64,4 +64,8 @@ def history(options: Options, key: str, limit: int, namespace: str) -> None:
 
 def _truncated_cell(change: Fields, name: str) -> str | None:
     text = bytes_cell(change, name)
-    return '""' if text == "" else text and text[:VALUE_CHARS_MAX] + "..." * (len(text) > VALUE_CHARS_MAX)
+    if text == "":
+        return '""'
+    if text and len(text) > VALUE_CHARS_MAX:
+        return text[:VALUE_CHARS_MAX] + "..."
+    return text

@@ -52,10 +52,14 @@ def _when_ms(event: Fields) -> int:
 def _lasted(event: Fields) -> str | None:
     span = age_text((event["last_ms"] - event["time_ms"]) / 1000)
     if event["count"] > 1:
-        times = f"{event['count']} times" + f" in {span}" * (span != "0 s")
-        return times + ", ongoing" * int(event["state"] == "ongoing")
-    down = "down " * (event["kind"] in _DOWN)
-    texts = {"ongoing": f"{span}, ongoing", "ended": f"{down}{span}", "end-unknown": f">= {span}"}
+        times = f"{event['count']} times"
+        if span != "0 s":
+            times += f" in {span}"
+        if event["state"] == "ongoing":
+            times += ", ongoing"
+        return times
+    ended = f"down {span}" if event["kind"] in _DOWN else span
+    texts = {"ongoing": f"{span}, ongoing", "ended": ended, "end-unknown": f">= {span}"}
     return texts.get(event["state"])
 
 
@@ -131,7 +135,9 @@ def events(
     }  # fmt: skip
     missing = [json_fields(each, "node? problem") for each in answer.missing_nodes]
     document = {"events": rows, "missing_nodes": missing, **json_fields(answer, "now_ms has_more")}
-    none = "no such event is known" + " to the nodes that have answered" * bool(missing)
+    none = "no such event is known"
+    if missing:
+        none += " to the nodes that have answered"
     print_rows(options, rows, columns, document=document, empty=none)
     if answer.has_more:
         print_notes(options, "there are earlier events: raise --limit, or filter with --kind or --node")

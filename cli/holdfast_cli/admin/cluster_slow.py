@@ -52,7 +52,8 @@ def slow(options: Options, namespace: str | None, limit: int) -> None:
     )
     if answer.threshold_ms:
         empty_text = f"no operation has taken {answer.threshold_ms} ms or more"
-        empty_text += " on the nodes that have answered" * bool(answer.silent_nodes)
+        if answer.silent_nodes:
+            empty_text += " on the nodes that have answered"
     print_rows(options, fields["operations"], _COLUMNS, document=fields, empty=empty_text)
     if answer.omitted:
         listed = len(answer.operations)

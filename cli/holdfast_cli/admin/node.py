@@ -145,7 +145,9 @@ def _scheduling_text(node: Node) -> str:
     text = scheduling_state(node)
     if text == "cordoned":
         text += f" for {age_text((node.cordoned_until_ms - now_ms) / 1000)} more"
-    text += f", weight {node.weight}" + f", busy {node.busy_percent} %" * has_report(node)
+    text += f", weight {node.weight}"
+    if has_report(node):
+        text += f", busy {node.busy_percent} %"
     labels = ",".join(f"{name}={value}" for name, value in sorted(node.labels.items()))
     return text + (f", labels {labels}" if labels else "")
 
@@ -183,7 +185,8 @@ def show(options: Options, node: int | str) -> None:
         "APPLIED": "applied_index", "QUORUM": "has_quorum",
         "KEYS": lambda shard: states[shard]["keys"] if shard.namespace else None,
     }  # fmt: skip
-    own = {"clock_offset_ms": offset_ms, "unanswered": [node] * (node in overview.unanswered)}
+    unanswered = [node] if node in overview.unanswered else []
+    own = {"clock_offset_ms": offset_ms, "unanswered": unanswered}
     # Here `replicas` is the list; in `node list` it is the number.
     document = {**node_fields(listed_node), **own, "replicas": list(map(fields, states))}
     print_rows(options, states, columns, fields, document=document)

@@ -182,4 +182,7 @@ def memory_text(node: Node) -> str | None:
     """Formats the node's memory use as a percentage of its limit, or returns None if unknown."""
     if not node.memory_limit_bytes:
         return None
-    return f"{100 * node.memory_used_bytes // node.memory_limit_bytes}%" + ",full" * node.memory_full
+    text = f"{100 * node.memory_used_bytes // node.memory_limit_bytes}%"
+    if node.memory_full:
+        text += ",full"
+    return text

@@ -163,7 +163,10 @@ def cancel(options: Options, plan: int, wait: bool, dry_run: bool) -> None:
         if phase not in ("unspecified", "prepare", "seal", "cancelling"):
             raise CommandError(f"plan {plan} is {phase}: it can no longer be cancelled", EXIT_REFUSED)
         print_plan(options, current_plan, dry_run=True)
-        note("it can be cancelled" + ", unless its shards are sealed first" * (phase == "seal"))
+        if phase == "seal":
+            note("it can be cancelled, unless its shards are sealed first")
+        else:
+            note("it can be cancelled")
         return
     answer = call_admin(
         options, lambda admin: admin.cancel_plan(pb.CancelPlanRequest(id=plan)), writes=True,

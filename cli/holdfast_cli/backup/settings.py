@@ -97,10 +97,12 @@ def of_groups(name: str, saved: GroupRules, own: GroupRules) -> list[str]:
     present = Groups.of(own).live
     lost = [rule.name for rule in present if rule.name not in restored]
     changed = [rule.name for rule in present if restored.get(rule.name) not in (None, _effect(rule))]
-    notes = [f"namespace {name} loses groups that the backup lacks: {some_text(lost)}"] * bool(lost)
-    return notes + [f"namespace {name} gets the backup's version of groups: {some_text(changed)}"] * bool(
-        changed
-    )
+    notes = []
+    if lost:
+        notes.append(f"namespace {name} loses groups that the backup lacks: {some_text(lost)}")
+    if changed:
+        notes.append(f"namespace {name} gets the backup's version of groups: {some_text(changed)}")
+    return notes
 
 
 def _effect(rule: GroupRule) -> object:

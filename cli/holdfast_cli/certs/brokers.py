@@ -39,8 +39,9 @@ def write_crl(options: Options, signer: authority.Authority, file: Path) -> None
         keys = keys_of([own, *(ca for ca in cas if ca.subject == own.issuer)])
         by_name = {revocation_key(name) for name in _devices_of(fields)} & revoked.keys
         devices |= by_name
-        if by_name or revoked.find(keys) or records.is_revoked(signer.folder, own.key):
-            listed += [Path(fields["file"])] * (fields["state"] != "expired")
+        is_revoked = by_name or revoked.find(keys) or records.is_revoked(signer.folder, own.key)
+        if is_revoked and fields["state"] != "expired":
+            listed.append(Path(fields["file"]))
     until, left_out = signer.write_crl(file, listed)
     unknown = [
         entry.name for entry in entries if entry.name.startswith("device ") and entry.key not in devices
@@ -101,4 +102,7 @@ def _devices_of(fields: Fields) -> set[str]:
 
 
 def _some(names: list[str]) -> str:
-    return ", ".join(names[:3]) + f" and {len(names) - 3} more" * (len(names) > 3)
+    text = ", ".join(names[:3])
+    if len(names) > 3:
+        text += f" and {len(names) - 3} more"
+    return text

@@ -462,7 +462,9 @@ def _print(options: Options, files: Iterable[Path]) -> None:
         ]
     print_rows(options, rows, columns)
     if valid := [copy for row in rows for copy in row["replaced"]]:
-        more = f" and {len(valid) - 3} more" * (len(valid) > 3)
+        more = ""
+        if len(valid) > 3:
+            more = f" and {len(valid) - 3} more"
         print_notes(
             options,
             f"earlier certificates stay valid: {', '.join(valid[:3])}{more}. Once the new ones are"

@@ -193,7 +193,8 @@ def read(options: Options, name: str, confirm: bool, follow: bool, refused: bool
         async with open_client(options, namespace, writes=confirm) as client:
             await work(client)
 
-    with suppress(*[InterruptedCommandError] * follow):  # Ctrl-C is the normal end of --follow
+    normal_ends = [InterruptedCommandError] if follow else []  # Ctrl-C is the normal end of --follow
+    with suppress(*normal_ends):
         run(connect_and_work())
 
 

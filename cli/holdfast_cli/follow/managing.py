@@ -182,7 +182,9 @@ def _comparison_text(comparison: Comparison | None, settings: Settings) -> str:
     if comparison.step == "count":
         return f"{count_text(comparison.devices, 'device')} checked for a row"
     stored = f"{count_text(comparison.rows, 'row')} compared, {comparison.repaired} stored"
-    return stored + f", {count_text(comparison.gone, 'device')} without a row deleted" * bool(comparison.gone)
+    if comparison.gone:
+        stored += f", {count_text(comparison.gone, 'device')} without a row deleted"
+    return stored
 
 
 async def wait(options: Options, name: str, wait_s: float) -> None:

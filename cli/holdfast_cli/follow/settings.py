@@ -49,7 +49,8 @@ class CreateOptions:
 def settings_of(asked: CreateOptions, replaced: Settings | None) -> Settings:
     """Returns the settings, with those of `replaced` for what was left out. Raises click.UsageError."""
     is_for_devices = asked.devices or asked.file is not None
-    kept = replaced or Settings(table=asked.name, compare_every_s=COMPARE_EVERY_S * is_for_devices)
+    compare_every_s = COMPARE_EVERY_S if is_for_devices else 0
+    kept = replaced or Settings(table=asked.name, compare_every_s=compare_every_s)
     return msgspec.structs.replace(
         _from_file(asked, asked.file) if asked.file else _from_options(asked, kept),
         rate=kept.rate if asked.rate is None else asked.rate or None,

@@ -206,7 +206,9 @@ async def _drop_consumer(jobs: Jobs, entry: Entry, *, is_confirmed: bool) -> int
     if not job.consumer or any(other.consumer == job.consumer for other in others):
         return 0
     changes = client_of(jobs.client, job.namespace).changes
-    drain_deadline = clock() + DRAIN_S * (entry.phase == "running")
+    drain_deadline = clock()
+    if entry.phase == "running":
+        drain_deadline += DRAIN_S
     while (backlog := (await jobs.backlogs()).get((job.namespace, job.consumer))) is not None:
         try:
             await changes.drop(job.consumer)

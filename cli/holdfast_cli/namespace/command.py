@@ -185,8 +185,13 @@ def _policy_text(namespace: Namespace) -> str:
         words.remove(f"budget {budget}")
     if namespace.unit_parts:
         words.append(f"unit of {namespace.unit_parts} key parts")
-    words += ["hashed"] * namespace.hashed + ["strict ttl"] * namespace.strict_ttl
-    words += ["leases"] * namespace.leases + ["no compression"] * namespace.uncompressed
+    flags = {
+        "hashed": namespace.hashed,
+        "strict ttl": namespace.strict_ttl,
+        "leases": namespace.leases,
+        "no compression": namespace.uncompressed,
+    }
+    words += [word for word, is_set in flags.items() if is_set]
     words += [f"index {printable(path)}" for path in namespace.indexed_paths]
     return ", ".join(words + limit_texts(namespace) + _mirror_texts(namespace))
 

@@ -112,7 +112,10 @@ def index_text(fields: Fields) -> str:
         {"ready": "ready", "building": "being built", "dropped": "without memory"},
     )
     parts = [f"{count_text(index[name], 'replica')} {words}" for name, words in states.items() if index[name]]
-    return f"{'>= ' * bool(fields['unanswered'])}{size_text(index['memory_bytes'])}, {', '.join(parts)}"
+    size = size_text(index["memory_bytes"])
+    if fields["unanswered"]:
+        size = f">= {size}"
+    return f"{size}, {', '.join(parts)}"
 
 
 def _limit_rows(fields: Fields, least: str) -> Iterable[tuple[str, str, str, str | None]]:

@@ -113,7 +113,9 @@ class _Bootstrap:
         self._seeds: Sequence[str] = ()
 
     def remedy(self) -> str:
-        return f"run `holdfast cluster init{' --restore' * self._restore}` again"
+        if self._restore:
+            return "run `holdfast cluster init --restore` again"
+        return "run `holdfast cluster init` again"
 
     async def run(self, admin: Connection) -> Result:
         self._seeds = [address for address in admin.endpoints if not address.startswith("unix:")]

@@ -130,7 +130,8 @@ def warm(
             raise click.UsageError(message)
     version = _version(file, file_settings) if file and state else None
     job = (url and url.rpartition("@")[2], query, version, cluster, from_namespace, prefix, namespace)
-    pipeline = bulk.Pipeline(state, repr(job) + " devices" * devices, rate=rate)
+    job_text = f"{job!r} devices" if devices else repr(job)
+    pipeline = bulk.Pipeline(state, job_text, rate=rate)
     work: warming.Warming
     if devices:
         work = device_warming.DeviceWarming(pipeline, rewinds=rewind)
@@ -179,7 +180,9 @@ def _check_source(given: list[Any], query: str | None, *, needs_ttl: bool, has_t
     if given.count(None) != 2:
         raise click.UsageError("give one of --database, --file and --cluster")
     if (given[0] is None) != (query is None) or (given[0] and needs_ttl and not has_ttl):
-        raise click.UsageError("--database goes with --query" + " and --ttl" * needs_ttl)
+        if needs_ttl:
+            raise click.UsageError("--database goes with --query and --ttl")
+        raise click.UsageError("--database goes with --query")
 
 
 def _report(options: Options, work: warming.Warming, missing: int) -> None:

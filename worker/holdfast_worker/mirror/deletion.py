@@ -107,14 +107,18 @@ async def _at_copy(
         if not force:
             advice = "Name its source with --from, or add --force if that is lost"
             raise ProcedureError(f"the mirror of {name} is not deleted: {error}. {advice}") from None
-        fence = ", and refuses writes," * bool(settings.fence_after_ms)
+        fence = ""
+        if settings.fence_after_ms:
+            fence = ", and refuses writes,"
         clusters.note(
             f"warning: the source keeps consumer {settings.consumer}{fence} until you run `holdfast mirror"
             f" delete {name} --force` there: {error}"
         )
     await clusters.jobs.delete(job)
-    advice = f". {detached_advice(name)}" * _is_copy(ours)
-    clusters.note(f"{name} no longer follows {settings.source}; its keys stay{advice}")
+    text = f"{name} no longer follows {settings.source}; its keys stay"
+    if _is_copy(ours):
+        text += f". {detached_advice(name)}"
+    clusters.note(text)
     return Deleted(name, settings.source, is_dropped)
 
 

@@ -148,7 +148,9 @@ class Connection(asyncio.Protocol):
         except ConnectionResetError, ssl.SSLEOFError:
             raise self._error(_CLOSED_AT_ONCE) from None
         except (OSError, ValueError) as error:
-            advice = ". Check tls_ca, tls_cert and tls_key" * isinstance(error, ssl.SSLError)
+            advice = ""
+            if isinstance(error, ssl.SSLError):
+                advice = ". Check tls_ca, tls_cert and tls_key"
             cause = os.strerror(error.errno) if isinstance(error, ConnectionError) and error.errno else error
             raise self._error(f"cannot be reached: {str(cause) or 'timed out'}{advice}") from None
         self._link = link

@@ -101,7 +101,8 @@ class WriteBehind:
     # ---- pages ----
 
     async def _submit(self, page: ChangePage) -> Refusals:
-        self._state.copied += len(page.changes) * page.is_copy
+        if page.is_copy:
+            self._state.copied += len(page.changes)
         return await self._delivery.submit(page)
 
     async def _store(

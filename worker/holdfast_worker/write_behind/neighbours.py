@@ -230,9 +230,11 @@ class Neighbours:
         """Returns how many inserts, updates and deletes a statement for `rows` may cause in its table."""
         own, present = self.own, len(self._statements.present(connection, rows))
         if verb != "remove":
-            return Counter({(own, "UPDATE"): present * (verb != "add"), (own, "INSERT"): len(rows) - present})
+            updated = 0 if verb == "add" else present
+            return Counter({(own, "UPDATE"): updated, (own, "INSERT"): len(rows) - present})
         is_soft = self._mapping.allows("soft-deletes") and (own, "UPDATE") not in self._of_removal.events
-        return Counter({(own, "DELETE"): present, (own, "UPDATE"): present * is_soft})
+        updated = present if is_soft else 0
+        return Counter({(own, "DELETE"): present, (own, "UPDATE"): updated})
 
     def _watched(self, connection: sql.Connection, verb: Verb) -> tuple[set[Event], set[Event]]:
         """Returns the kinds of row changes to count in jobs' tables while a statement runs.

@@ -78,10 +78,11 @@ class Position(NamedTuple):
         notes = self.notes
         if not notes.cluster:
             return f"job {self.job} of an unknown cluster"
-        until = datetime.fromtimestamp(notes.complete_ms // 1000, UTC).isoformat().replace("+00:00", "Z")
-        return f"job {self.job} of cluster {notes.cluster}" + f" (complete until {until})" * bool(
-            notes.complete_ms
-        )
+        text = f"job {self.job} of cluster {notes.cluster}"
+        if notes.complete_ms:
+            until = datetime.fromtimestamp(notes.complete_ms // 1000, UTC).isoformat().replace("+00:00", "Z")
+            text += f" (complete until {until})"
+        return text
 
     async def lives(self, client: Client) -> bool | None:
         """Returns whether the position's job still exists, or None if it may belong to another cluster."""

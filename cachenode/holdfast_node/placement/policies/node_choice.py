@@ -225,7 +225,9 @@ def _shortage(cluster: ProjectedCluster, count: int) -> Refusal:
         elif load.disk_full:
             reasons.append(f"Node {number} has a full disk, or one that hangs: repair that")
     need = f"each new shard needs {count_text(count, 'replica')}, and too few nodes can take one now"
-    other_ways = "You can also add a node" + ", or ask for fewer replicas" * (count > 1)
+    other_ways = "You can also add a node"
+    if count > 1:
+        other_ways += ", or ask for fewer replicas"
     return Refusal(reason, ". ".join([need, *reasons[:REASONS_MAX], other_ways]), "replicas")
 
 

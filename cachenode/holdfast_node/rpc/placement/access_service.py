@@ -90,8 +90,9 @@ class AccessWriter:
         if users := [node for node in nodes if revoked.find(node.keys)]:
             key = revoked.find(users[0].keys)
             what = f"the key {key}" if key in users[0].keys else "an earlier certificate"
+            noun = "nodes" if len(users) > 1 else "node"
             message = (
-                f"{what} is in use by node{'s' * (len(users) > 1)} {', '.join(str(n.id) for n in users)}:"
+                f"{what} is in use by {noun} {', '.join(str(n.id) for n in users)}:"
                 " install a new certificate there and wait some seconds, or remove the node"
             )
             raise error(Reason.CONDITION_FAILED, message)

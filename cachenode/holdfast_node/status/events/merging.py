@@ -183,7 +183,8 @@ def _named(lost: list[Event]) -> list[Event]:
         ]
         if len(others) == 1 and any((len(each.seen_by), each.node) > (1, event.node) for each in reverse):
             continue
-        nodes = f"node{'s' * (len(others) > 1)} {', '.join(map(str, others))}"
+        noun = "nodes" if len(others) > 1 else "node"
+        nodes = f"{noun} {', '.join(map(str, others))}"
         if reverse:
             event.kind, event.text = kinds.CUT_OFF, f"node {event.node} was cut off from {nodes}"
         else:

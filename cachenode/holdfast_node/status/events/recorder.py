@@ -323,7 +323,8 @@ def record_findings(
         events.end(subject, seen_ms if is_hidden else now_ms, is_known=not is_hidden)
     for subject, (first, *more) in grouped.items():
         text = kinds.shortened(first.text, kinds.TEXT_CHARS_MAX - 40)
-        text += f" (and {len(more)} more like it)" * bool(more)
+        if more:
+            text += f" (and {len(more)} more like it)"
         if subject[2:5] != (first.node, first.namespace, first.job):  # its readers may not see these names
             text = f"further findings of the kind {first.kind}: {1 + len(more)}"
         event = Event(

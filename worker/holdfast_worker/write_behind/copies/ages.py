@@ -116,7 +116,12 @@ class Ages:
         revision = self.ranges[bisect_right(self.ranges, place, key=START) - 1][1]
         if revision is None or not are_related(revision, high):
             return Current.NEITHER
-        return Current((high <= revision) * Current.KEY.value + (low >= revision) * Current.ROW.value)
+        current = Current.NEITHER
+        if high <= revision:
+            current |= Current.KEY
+        if low >= revision:
+            current |= Current.ROW
+        return current
 
     def _has(self, key: bytes) -> bool:
         return self.is_level or (self.reach.lacks is not None and key not in self.reach.lacks)

@@ -206,7 +206,7 @@ class Claim:
             await self._copy_again()  # only now: a worker of the term before would skip the copy
         self.state = State(
             term=settings.term, is_copying=compares or settings.copy != "none", compares=compares,
-            whole=settings.layout * settings.begins_empty,
+            whole=settings.layout if settings.begins_empty else 0,
         )  # fmt: skip
         await self.save()
 
@@ -299,8 +299,12 @@ class Claim:
         state.is_clear |= not listed
         await self.save()
         if listed:
-            count = "more than " * (len(unclear) > len(listed)) + count_text(len(listed), "key")
-            some = ", ".join(key[:40] for key in list(state.unclear)[:3]) + ", ..." * (len(listed) > 3)
+            count = count_text(len(listed), "key")
+            if len(unclear) > len(listed):
+                count = f"more than {count}"
+            some = ", ".join(key[:40] for key in list(state.unclear)[:3])
+            if len(listed) > 3:
+                some += ", ..."
             what = f"it cannot decide which side is right for {count}"
             advice = (
                 f"and stores nothing. `holdfast write-behind resolve {self._run.job.path}` compares again and"
@@ -344,7 +348,8 @@ class Claim:
         state, self._lacked = self.state, ()
         # Only the next round proves that the last pages of a copy are confirmed, and will not come again.
         if has_ended := state.is_copying and complete_ms > self._copied_ms:
-            state.whole = self._settings.layout * (self._comparison is None or self._comparison.is_whole)
+            is_whole = self._comparison is None or self._comparison.is_whole
+            state.whole = self._settings.layout if is_whole else 0
             state.is_copying = state.compares = False
             self._comparison = None
         self._publish(complete_ms=complete_ms)

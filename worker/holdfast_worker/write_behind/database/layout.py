@@ -13,12 +13,14 @@ from holdfast_worker.write_behind.values.cells import Column
 def definition(mapping: Mapping, dialect: Dialect) -> str:
     """Returns the CREATE TABLE statement for the mapping."""
     keys = mapping.keys or (Source("name" if mapping.devices else "key"),)
-    columns = ", ".join(
-        f"{dialect.quoted(each.column)} {dialect.TYPES[each.type or 'text']}{' NOT NULL' * (each in keys)}"
-        for each in (*keys, *(mapping.sources or mapping.default_sources))
-    )
+    columns = []
+    for source in (*keys, *(mapping.sources or mapping.default_sources)):
+        column = f"{dialect.quoted(source.column)} {dialect.TYPES[source.type or 'text']}"
+        if source in keys:
+            column += " NOT NULL"
+        columns.append(column)
     primary = ", ".join(dialect.quoted(key.column) for key in keys)
-    return f"CREATE TABLE {dialect.name} ({columns}, PRIMARY KEY ({primary}))"
+    return f"CREATE TABLE {dialect.name} ({', '.join(columns)}, PRIMARY KEY ({primary}))"
 
 
 def match(mapping: Mapping, columns: Sequence[Column]) -> tuple[list[Column], list[tuple[Source, Column]]]:

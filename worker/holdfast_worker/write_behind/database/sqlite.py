@@ -169,9 +169,12 @@ class Sqlite(Dialect):
         key = "".join(f", hex(new.{self.quoted(each.name)})" for each in keys)
         events = [((schema, table), event) for (schema, table), event in events if table in tables]
         for at, ((_, table), event) in enumerate(events):
+            arguments = str(at)
+            if table == self.table and event != "DELETE":
+                arguments += key
             connection.exec_driver_sql(
                 f"CREATE TEMP TRIGGER holdfast_{at} AFTER {event} ON main.{self.quoted(table)}"
-                f" BEGIN SELECT holdfast_count({at}{key * (table == self.table and event != 'DELETE')}); END"
+                f" BEGIN SELECT holdfast_count({arguments}); END"
             )
         self._counted.clear()
         counts: Counter[Event] = Counter()
