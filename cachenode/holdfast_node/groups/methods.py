@@ -22,7 +22,10 @@ class GroupMethods:
     """Implements the Groups methods for one call. Methods raise HoldfastError."""
 
     def __init__(self, store: Store, records: Records, groups: GroupStore, host: Host) -> None:
-        self._store, self._records, self._groups, self._host = store, records, groups, host
+        self._store = store
+        self._records = records
+        self._groups = groups
+        self._host = host
         self._standing = Standing(store.namespace, records, groups)
         self._starter = Starter(store, records, self._standing, host)
 
@@ -32,7 +35,8 @@ class GroupMethods:
 
     async def get(self, request: pb.GroupsGetRequest) -> pb.GroupsGetResponse:
         _check_group_name(request.name)
-        if (group := group_of((await self._groups.read()).by_name.get(request.name))) is None:
+        group = group_of((await self._groups.read()).by_name.get(request.name))
+        if group is None:
             raise unknown_group(self._store.namespace, request.name)
         return pb.GroupsGetResponse(group=group)
 
@@ -42,7 +46,8 @@ class GroupMethods:
         if not (request.groups or request.prune):  # that is how the SDK asks whether groups work yet
             await self._standing.groups()
             return pb.GroupsApplyResponse()
-        differences = await _differences(await self._starter.start(order), dry_run=request.dry_run)
+        started = await self._starter.start(order)
+        differences = await _differences(started, dry_run=request.dry_run)
         differences += [await self._under_way(rule) for rule in order.under_way]
         differing = {each.name for each in differences}
         return pb.GroupsApplyResponse(
@@ -61,7 +66,8 @@ class GroupMethods:
     async def delete(self, request: pb.GroupsDeleteRequest) -> pb.GroupsDeleteResponse:
         _check_group_name(request.name)
         started = await self._starter.start(Deleting(request, self._store, self._host.home()))
-        return pb.GroupsDeleteResponse(difference=(await _differences(started, dry_run=request.dry_run))[0])
+        differences = await _differences(started, dry_run=request.dry_run)
+        return pb.GroupsDeleteResponse(difference=differences[0])
 
 
 def _check_group_name(name: str) -> None:
@@ -74,7 +80,8 @@ async def _differences(started: Started, *, dry_run: bool) -> Differences:
 
 
 def _difference(started: Started, record: Record, *, dry_run: bool) -> pb.DeviceGroupDifference:
-    name, rule = record.plan.group, started.after.by_name.get(record.plan.group)
+    name = record.plan.group
+    rule = started.after.by_name.get(name)
     if started.before is not None:
         before = started.before.by_name.get(name)
     else:

@@ -36,7 +36,9 @@ def _give(fleet: Fleet, document: Document, mark: Mark | None, step: int) -> boo
     draft = fleet.draft(document)
     if not draft.fields:
         return False
-    group = document.groups.by_change[change.id].name if change.plan.standing else ""
+    group = ""
+    if change.plan.standing:
+        group = document.groups.by_change[change.id].name
     change.give(document, draft, step, group)
     return True
 
@@ -72,7 +74,9 @@ def _act_on_member(fleet: Fleet, member: Member, step: int, action: Action) -> b
 
 def _rewrite(member: Member) -> bool:
     """Stores the composed settings. Returns whether they, their sources or the trial record have changed."""
-    document, settings, mark = member.document, member.settings, member.mark
+    document = member.document
+    settings = member.settings
+    mark = member.mark
     composition = member.composition()
     if composition is None:
         return False

@@ -23,7 +23,8 @@ def draft_of_trial(change: Change, rule: GroupRule, document: Document, conditio
     Raises INVALID if they do not fit.
     """
     settings = Settings(document, conditions)
-    own, others = settings.own, trials.candidates(document)
+    own = settings.own
+    others = trials.candidates(document)
 
     def with_fields(paths: Collection[Path]) -> Composition:
         return settings.compose(own, candidates=others | {change.id: paths})
@@ -32,18 +33,20 @@ def draft_of_trial(change: Change, rule: GroupRule, document: Document, conditio
     check_fit(change, rule, settings, composition, conditions)
     sources = composition.composed.sources
     paths = [path for path, (_, it) in sources.items() if it.change and it.change.id == change.id]
-    if removed := [path for path, value in change.values.items() if value is None]:
+    removed = [path for path, value in change.values.items() if value is None]
+    if removed:
         without = with_fields(()).composed.sources
         inherited = PathSet(path for path, (group, _) in without.items() if group == rule.name)
         paths += filter(inherited.overlaps, removed)
     if len(paths) < len(change.values):
         composition = with_fields(paths)
     given = {path: patches.at(composition.desired, path) for path in paths}
-    # A removed value is kept only to recognise it in the device's reports.
-    fields = [
-        Field(at, len(at), None if it is not None else patches.at(settings.before, at))
-        for at, it in given.items()
-    ]
+    fields = []
+    for path, value in given.items():
+        removed_value = None
+        if value is None:  # a removed value is kept only to recognise it in the device's reports
+            removed_value = patches.at(settings.before, path)
+        fields.append(Field(path, len(path), removed_value))
     return draft_of(document, settings, composition, fields, given)
 
 
@@ -54,10 +57,12 @@ def check_fit(
 
     A member whose defaults were already withheld is passed over, or it would block each change of its group.
     """
-    if why := composition.withheld(rule.name):
+    why = composition.withheld(rule.name)
+    if why:
         if settings.notes.problems.get(rule.name, "").startswith(WITHHELD):
             return
-        if text := conditions.schema():  # its error names the field
+        text = conditions.schema()
+        if text:  # its error names the field
             schema.check(text, _with_values(change, settings, composition))
         raise invalid("desired", f"would be {why}: give fewer or smaller defaults, or remove own values")
     if None in change.values.values() and not rule.is_deleted:

@@ -73,9 +73,12 @@ class Change:
     """
 
     def __init__(self, plan: pb.RolloutPlan, name: str, job_id: str) -> None:
-        self.plan, self.name, self.id = plan, name, mark_id(job_id)
+        self.plan = plan
+        self.name = name
+        self.id = mark_id(job_id)
         self.values = patches.fields(patches.loads(plan.desired))
-        self._selection, self._names = Selection(plan.selection), frozenset(plan.devices)
+        self._selection = Selection(plan.selection)
+        self._names = frozenset(plan.devices)
 
     def selects(self, document: Document) -> bool:
         is_named = not self._names or document.device in self._names
@@ -107,26 +110,33 @@ class Change:
 
     def draft(self, document: Document, conditions: Conditions = _ANY) -> Draft:
         settings = Settings(document, conditions)
-        own, held = settings.own, [*layers.ordinary_paths(document), *self.values]
+        own = settings.own
+        held = [*layers.ordinary_paths(document), *self.values]
         composition = settings.compose(layers.laid_over(own, self.values), held=held)
         check_limits(composition.desired)
-        if (text := conditions.schema()) and patches.difference(settings.before, composition.desired):
+        text = conditions.schema()
+        if text and patches.difference(settings.before, composition.desired):
             schema.check(text, composition.desired)
         fields = [layers.field_over(own, path) for path in self.values]
         return draft_of(document, settings, composition, fields, self.values)
 
     def give(self, document: Document, draft: Draft, step: int, group: str = "") -> None:
         """Applies a draft. With `group`, its mark is a trial record."""
-        plan, fields = self.plan, draft.fields[:]
+        plan = self.plan
+        fields = draft.fields[:]
         mark = Mark(id=self.id, name=self.name, step=step, group=group, unchanged=draft.is_unchanged)
         mark.given_ms = document.now_ms - document.record.created_ms
-        mark.listen_ms = (2 * plan.deadline_ms + plan.soak_ms) * plan.heard_again
+        mark.listen_ms = 0
+        if plan.heard_again:
+            mark.listen_ms = 2 * plan.deadline_ms + plan.soak_ms
         mark.trial.CopyFrom(DeviceRecord.Trial(soak_ms=plan.soak_ms, is_mute=plan.mute_firmware))
         for path in draft.doubted:
             marks.add_doubt(document.record, fields, path)
         marks.store_fields(mark, fields)
-        if not group and (fallbacks := self._fallbacks(document, draft)):
-            mark.fallbacks = patches.dumps([*fallbacks.items()])
+        if not group:
+            fallbacks = self._fallbacks(document, draft)
+            if fallbacks:
+                mark.fallbacks = patches.dumps([*fallbacks.items()])
         draft.settings.add_mark(mark)
         draft.settings.store(draft.composition, again=draft.again)
         if draft.is_unchanged:
@@ -137,14 +147,16 @@ class Change:
 
         An undo needs them because a delta carries no deletions.
         """
-        reported, fallbacks = document.values("reported"), {}
+        reported = document.values("reported")
+        fallbacks = {}
         restored = marks.restored_fallbacks(document.record)
         for path, _, predecessor, _ in draft.fields:
             if predecessor is not None:
                 if patches.is_identical(restored.get(path), predecessor):
                     fallbacks[path] = predecessor
                 continue
-            value, is_reported = patches.at(reported, path), _is_reported(reported, path, self.values[path])
+            value = patches.at(reported, path)
+            is_reported = _is_reported(reported, path, self.values[path])
             if value is not None and not is_reported and draft.settings.trusts_report(path):
                 fallbacks[path] = value
         return _trusted(document, fallbacks)
@@ -156,7 +168,8 @@ class Change:
         settings = Settings(document, conditions)
 
         def without(fallbacks: dict[Path, Any], *, makes_way: bool = False) -> Rebuilt:
-            (stack := layers.Stack(document, settings.own, mark)).remove(fallbacks)
+            stack = layers.Stack(document, settings.own, mark)
+            stack.remove(fallbacks)
             composition = settings.compose(
                 stack.own(), held=stack.held(), fallbacks=fallbacks, makes_way=makes_way
             )
@@ -164,7 +177,10 @@ class Change:
             check_unless_broken(conditions.schema(), settings.before, composition.desired)
             return Rebuilt(settings, composition, stack)
 
-        if mark.HasField("fetched_ms") and (fallbacks := _trusted(document, marks.fallbacks_of(mark))):
+        fallbacks = {}
+        if mark.HasField("fetched_ms"):
+            fallbacks = _trusted(document, marks.fallbacks_of(mark))
+        if fallbacks:
             with suppress(InvalidError):  # the device then keeps the rollout's value, and its verdict says so
                 return without(fallbacks)
         with suppress(InvalidError):
@@ -181,18 +197,22 @@ class Change:
             settings.store(composition)
 
     def take_back(self, document: Document, step: int, conditions: Conditions = _ANY) -> None:
-        if (mark := marks.find(document, self.id)) is None:
+        mark = marks.find(document, self.id)
+        if mark is None:
             self.block(document, step, conditions)
             return
-        held, fields = layers.held_paths(document, mark), mark.fields
+        held = layers.held_paths(document, mark)
+        fields = mark.fields
         settings, composition, stack = self.restored(document, mark, conditions)
         changed = self._to_confirm(mark, held, composition.desired)
         stack.save()
-        mark.fields, mark.step = fields, step  # `withdraw` decides which of them stay
+        mark.fields = fields  # `withdraw` decides which of them stay
+        mark.step = step
         withdrawal.withdraw(document, mark, self.values, held, changed)
         if mark.restored_ms:
             mark.trial.soak_ms = undo_soak_ms(self.plan)
-        if settings.store(composition) and not mark.restored:
+        has_changed = settings.store(composition)
+        if has_changed and not mark.restored:
             document.record_unsent()
 
     def _to_confirm(self, mark: Mark, held: list[Path], desired: Json) -> list[Restored]:
@@ -200,7 +220,8 @@ class Change:
 
         `desired` holds the desired values without the rollout.
         """
-        fallbacks, by_path = marks.fallbacks_of(mark), {}
+        fallbacks = marks.fallbacks_of(mark)
+        by_path = {}
         for field in marks.fields_of(mark):
             path = field.path if field.predecessor is None else field.path[: field.depth]
             value = patches.at(desired, path)
@@ -219,14 +240,16 @@ def draft_of(
     """Returns the draft for new settings. `given` has the values that they have for `fields`."""
     untried = confirmation.untried(document.record)
     untried += crash_signals.unrecovered(document.record, document.now_ms)
-    stated, reported = document.values("reported"), marks.trusted_report(document.record, untried)
+    stated = document.values("reported")
+    reported = marks.trusted_report(document.record, untried)
     same = {path for path, it in given.items() if patches.is_identical(patches.at(settings.before, path), it)}
     lacking = [path for path, value in given.items() if not _is_reported(reported, path, value)]
     deleted = [path for path, value in given.items() if value is None and path not in same]
     doubted = [path for path in lacking if _is_reported(stated, path, given[path])]
     doubted += [path for path in deleted if patches.at(stated, path) is None]
     again = [path for path in lacking if path in same]
-    return Draft(settings, composition, fields, again, not (lacking or deleted), doubted)
+    is_unchanged = not (lacking or deleted)
+    return Draft(settings, composition, fields, again, is_unchanged, doubted)
 
 
 def check_unless_broken(text: str, before: Json, after: Json) -> None:
@@ -242,8 +265,10 @@ def check_unless_broken(text: str, before: Json, after: Json) -> None:
 
 def _trusted(document: Document, fallbacks: dict[Path, Any]) -> dict[Path, Any]:
     """Filters out fallbacks that may be the value of another rollout that was taken back."""
+    if not fallbacks:
+        return {}
     doubted: list[Path] = []
-    for mark in document.record.marks[:] if fallbacks else ():
+    for mark in document.record.marks[:]:
         doubted += [each.path for each in marks.restored_of(mark) if each.value is None]
         doubted += marks.paths_of(mark, Holder.LATER_ROLLOUT)
     return {path: it for path, it in fallbacks.items() if not any(marks.overlap(path, at) for at in doubted)}

@@ -37,7 +37,10 @@ class Forecast:
 
     def __init__(self, record: Record, around: LookedUp, rivals: list[Change], ties: Ties | None) -> None:
         """`rivals` are the rollouts in their stages that may collide with this one."""
-        self.plan, self._namespace, self._rivals, self._ties = record.plan, around.namespace, rivals, ties
+        self.plan = record.plan
+        self._namespace = around.namespace
+        self._rivals = rivals
+        self._ties = ties
         has_rivals = bool(rivals or (ties and record.plan.group in ties.open))
         search = RolloutSearch(is_forecast=True, has_rivals=has_rivals)
         self._selector = Selector(record, around, DeviceSearch(), search)
@@ -62,9 +65,12 @@ class Forecast:
                         await self.count(document)
 
         await visit_all(selector.ranges(), examine)
-        if missing := selector.missing:
-            more = f", nor {len(missing) - NAMED_MAX} more of the list" * (len(missing) > NAMED_MAX)
-            raise invalid("devices", f"there is no device {', '.join(map(repr, missing[:NAMED_MAX]))}{more}")
+        missing = selector.missing
+        if missing:
+            named = ", ".join(map(repr, missing[:NAMED_MAX]))
+            if len(missing) > NAMED_MAX:
+                named += f", nor {len(missing) - NAMED_MAX} more of the list"
+            raise invalid("devices", f"there is no device {named}")
         if not self.counts and not self.plan.standing:
             advice = f"try the selection with `holdfast device list -n {self._namespace}`"
             raise invalid("selection", f"matches no device: check the namespace, and {advice}")
@@ -76,7 +82,8 @@ class Forecast:
         for rival in self._rivals:
             if rival.selects(document):
                 path = selector.survey.fleet.change.shared_path(rival.values)
-                raise overlap_error(self._namespace, rival.name, path or (), document.device)
+                assert path is not None, "a rival sets a common field"
+                raise overlap_error(self._namespace, rival.name, path, document.device)
         if self._ties:
             self._ties.check_member(self.plan.group, document)
         try:
@@ -84,15 +91,19 @@ class Forecast:
         except InvalidError as exc:
             if exc.field == "overlap":
                 raise
-            group = f" of group {self.plan.group}" * self.plan.standing
-            message = f"{exc.message} (for device {document.device!r}{group}, and perhaps others)"
+            whom = f"device {document.device!r}"
+            if self.plan.standing:
+                whom += f" of group {self.plan.group}"
+            message = f"{exc.message} (for {whom}, and perhaps others)"
             raise error(Reason.INVALID, message, field=exc.field) from None
 
 
 async def run_forecasts(store: Store, forecasts: Sequence[Forecast]) -> None:
     """Examines the devices of rollouts. Only those that change groups come several at a time."""
     try:
-        wide = await _wide_ones(store, forecasts) if len(forecasts) > WIDE_SEARCHES_MAX else {}
+        wide = {}
+        if len(forecasts) > WIDE_SEARCHES_MAX:
+            wide = await _wide_ones(store, forecasts)
         if len(wide) > WIDE_SEARCHES_MAX:
             await _count_in_one_pass(store, wide)
             forecasts = [each for each in forecasts if each.plan.group not in wide]
@@ -106,9 +117,11 @@ async def run_forecasts(store: Store, forecasts: Sequence[Forecast]) -> None:
 
 async def _wide_ones(store: Store, forecasts: Sequence[Forecast]) -> dict[str, Forecast]:
     """Returns the forecasts that no index serves, by the names of their groups."""
-    wide, is_narrow = {}, {}
+    wide = {}
+    is_narrow = {}
     for forecast in forecasts:
-        if (shape := shape_of(_stand_in(forecast))) not in is_narrow:
+        shape = shape_of(_stand_in(forecast))
+        if shape not in is_narrow:
             is_narrow[shape] = await sweeps.is_narrow(store, forecast.plan.selection)
         if not is_narrow[shape]:
             wide[forecast.plan.group] = forecast

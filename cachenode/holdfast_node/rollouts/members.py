@@ -37,8 +37,12 @@ class Member:
         judge: Callable[[Document, Mark], Judgment | None],
     ) -> None:  # fmt: skip
         """`judge` gives the outcome of a trial."""
-        self._change, self._state, self.document, self._around = change, state, document, around
-        self._judge, self.settings = judge, Settings(document, around.conditions)
+        self._change = change
+        self._state = state
+        self.document = document
+        self._around = around
+        self._judge = judge
+        self.settings = Settings(document, around.conditions)
         self._rule = document.groups.by_change.get(change.id)
         self.group = self._rule.name if self._rule else change.plan.group
         self.mark = marks.find(document, change.id)
@@ -50,7 +54,9 @@ class Member:
             candidates = trials.candidates(self.document)
             candidates.pop(self._change.id, None)
             return settings.compose(settings.own, candidates=candidates)
-        return None if settings.are_current else settings.compose(settings.own)
+        if settings.are_current:
+            return None
+        return settings.compose(settings.own)
 
     def loses_trial(self) -> bool:
         """An abort also takes back what a bridge has pushed, if nothing shows that it has arrived."""
@@ -59,13 +65,18 @@ class Member:
             return False
         if self._state is State.UNDONE or marks.is_new(mark):
             return True
-        trial = self._judge(self.document, mark) if marks.may_have_missed(mark) else None
+        if not marks.may_have_missed(mark):
+            return False
+        trial = self._judge(self.document, mark)
         return trial is not None and trial.outcome is not Outcome.FAILED
 
     def prospect(self) -> Judgment:
         """Judges a member before the change is stored. Raises INVALID if it does not fit."""
-        settings, rule = self.settings, self._rule
-        size = len(self.document.record.desired.json) + (rule.size if rule else 0)
+        settings = self.settings
+        rule = self._rule
+        size = len(self.document.record.desired.json)
+        if rule is not None:
+            size += rule.size
         if rule is not None and (self._around.has_schema or size > SMALL_CHARS):
             check_fit(self._change, rule, settings, settings.compose(settings.own), self._around.conditions)
         return _NOT_REWRITTEN
@@ -76,23 +87,43 @@ class Member:
         if composition is not None and (self.loses_trial() or not self._is_stored(composition)):
             return _NOT_REWRITTEN
         withheld = composition.withheld(self.group) if composition else ""
-        mark = self.mark if self.mark is not None and self.mark.HasField("given_ms") else None
+        mark = self._given_mark()
         is_selected = self._change.selects(self.document)
         if self._state is State.STANDING:
-            trial = self._of_trial(mark) if mark else None
-            return trial or (self._of_change(withheld) if is_selected else None)
+            return self._of_standing(mark, withheld, is_selected=is_selected)
         if mark is not None and (marks.restored_of(mark) or not (has_stood and is_selected)):
             return self._judge(self.document, mark)
         if not is_selected:
             return None
+        return self._of_taken_back(withheld, began_ms, has_stood=has_stood)
+
+    def _given_mark(self) -> Mark | None:
+        """Returns the mark if the device has a slot in a stage."""
+        if self.mark is not None and self.mark.HasField("given_ms"):
+            return self.mark
+        return None
+
+    def _of_standing(self, mark: Mark | None, withheld: str, *, is_selected: bool) -> Judgment | None:
+        if mark is not None:
+            trial = self._of_trial(mark)
+            if trial is not None:
+                return trial
+        if not is_selected:
+            return None
+        return self._of_change(withheld)
+
+    def _of_taken_back(self, withheld: str, began_ms: int, *, has_stood: bool) -> Judgment:
         if self._state is State.ABORTED or not has_stood:
             return Judgment(Outcome.WAITING)
-        return Judgment(Outcome.REFUSED, withheld) if withheld else self._of_undo(began_ms)
+        if withheld:
+            return Judgment(Outcome.REFUSED, withheld)
+        return self._of_undo(began_ms)
 
     def _is_stored(self, composition: Composition) -> bool:
         if patches.difference(self.settings.before, composition.desired):
             return False
-        notes, sources = self.settings.notes, composition.composed.sources
+        notes = self.settings.notes
+        sources = composition.composed.sources
         is_noted = composition.problems.get(self.group, "") == self.settings.noted_problem(self.group)
         return is_noted and notes.inherited == {path: group for path, (group, _) in sources.items()}
 
@@ -116,13 +147,18 @@ class Member:
     def _of_trial(self, mark: Mark) -> Judgment | None:
         """Returns the outcome of the device's trial, unless another value has outdated it."""
         held = set(marks.paths_of(mark))
-        trial = self._judge(self.document, mark) if held <= set(self._decided()) else None
+        if not held <= set(self._decided()):
+            return None
+        trial = self._judge(self.document, mark)
         if trial is None or mark.withdrawn:
             return None
-        return trial if held or trial.outcome in (Outcome.TRYING, Outcome.FAILED) else None
+        if held or trial.outcome in (Outcome.TRYING, Outcome.FAILED):
+            return trial
+        return None
 
     def _of_change(self, withheld: str) -> Judgment:
-        decided, values = self._decided(), self._change.values
+        decided = self._decided()
+        values = self._change.values
         if withheld and len(decided) < len(values):
             return Judgment(Outcome.REFUSED, withheld)
         if values and not decided:
@@ -132,9 +168,8 @@ class Member:
         objection = next(filter(None, objections), "") or self._left_over(decided)
         if objection:
             return Judgment(Outcome.PENDING, objection)
-        return self._unproven(confirmations.reported_ms(decided), self._change.plan.soak_ms) or Judgment(
-            Outcome.SUCCEEDED
-        )
+        unproven = self._unproven(confirmations.reported_ms(decided), self._change.plan.soak_ms)
+        return unproven or Judgment(Outcome.SUCCEEDED)
 
     def _unproven(self, since_ms: int, soak_ms: int) -> Judgment | None:
         """Judges a device whose soak began at this time. Returns None if it was heard after its end."""
@@ -144,11 +179,14 @@ class Member:
             return None
         if self.document.age_ms < soaked_ms:
             return Judgment(Outcome.TRYING, "its soak time is running")
-        return None if self._change.plan.mute_firmware else silent_since(self.document.age_ms - soaked_ms)
+        if self._change.plan.mute_firmware:
+            return None
+        return silent_since(self.document.age_ms - soaked_ms)
 
     def _left_over(self, paths: list[Path]) -> str:
         """Names a default that the device has lost, if it has not reported that field since."""
-        settings, document = self.settings, self.document
+        settings = self.settings
+        document = self.document
         for path in paths:
             is_lost = patches.at(settings.before, path) is None and not settings.trusts_report(path)
             if is_lost and patches.at(document.values("reported"), path) is not None:
@@ -158,7 +196,8 @@ class Member:
         return ""
 
     def _of_undo(self, began_ms: int) -> Judgment:
-        values, document = self._change.values, self.document
+        values = self._change.values
+        document = self.document
         paths = [path for path in values if not self._is_own(path)]
         if values and not paths:
             return OVERRIDDEN
@@ -193,10 +232,12 @@ class Member:
         return was_on and self.document.age_ms < until_ms
 
     def _objection_to_undo(self, path: Path) -> str:
-        present, value = patches.at(self.settings.before, path), self._change.values[path]
+        present = patches.at(self.settings.before, path)
+        value = self._change.values[path]
         if present is not None:
-            is_same = patches.is_identical(present, value)
-            return "" if is_same else Confirmations(self.document.record).objection(path, present)
+            if patches.is_identical(present, value):
+                return ""
+            return Confirmations(self.document.record).objection(path, present)
         if value is None or not patches.agrees(value, patches.at(self.document.values("reported"), path)):
             return ""
         said = patches.printable(patches.dumps(value)[:SHOWN_CHARS_MAX])
@@ -209,8 +250,12 @@ class Member:
 
 def state_in(rule: GroupRule | None, change: Change, job_state: str) -> State:
     """Returns the state of a group's change. If the rule has forgotten it, the rollout's state tells."""
-    if rule is not None and (found := rule.find(change.id)) is not None:
-        return found.state
+    if rule is not None:
+        found = rule.find(change.id)
+        if found is not None:
+            return found.state
     if job_state in ("undoing", "undone"):
         return State.UNDONE
-    return State.ABORTED if job_state in ("aborting", "aborted") else State.STANDING
+    if job_state in ("aborting", "aborted"):
+        return State.ABORTED
+    return State.STANDING

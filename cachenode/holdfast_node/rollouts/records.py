@@ -171,13 +171,15 @@ class Record:
 
         `by_rank` counts the devices that are waiting for the change, by rank.
         """
-        canary = plans.canary_size(self.plan, total := counts.total())
+        total = counts.total()
+        canary = plans.canary_size(self.plan, total)
         cuts = ranks.cuts_of(by_rank, canary)
         self.job.settings.update(total=total, counts=dict(counts), canary=canary, cuts=cuts)
         _check_size(self.job.settings | {"goal": Goal.ABORT})  # the longest goal
 
     def message(self) -> pb.Rollout:
-        settings, saved = self.job.settings, self.saved
+        settings = self.job.settings
+        saved = self.saved
         rollout = pb.Rollout(
             namespace=self.job.namespace, name=self.job.name, plan=self.plan, state=self.state,
             stands=self.stands, total=settings["total"], stage=saved.get("stage", 1),
@@ -200,7 +202,10 @@ def _job_problem(entry: Entry, workers: Sequence[Worker]) -> str:
         return f"its job is paused: run `holdfast job resume {entry.job.path}`"
     if entry.latest and entry.latest.problem:
         return patches.printable(entry.latest.problem)
-    if entry.holder or not (why := why_unheld(entry.job, workers)):
+    if entry.holder:
+        return ""
+    why = why_unheld(entry.job, workers)
+    if not why:
         return ""
     if workers:  # `why` names them, and the namespace's administrator may lack the permission to see them
         return f"no worker can run it: `holdfast job show {entry.job.path}` says why"
@@ -234,7 +239,8 @@ def new_record(request: pb.RolloutsStartRequest, now_ms: int, home: int = 0) -> 
 
 def _check_size(settings: dict[str, Any]) -> None:
     """Raises INVALID if the settings are so large that the job would count as damaged."""
-    if (size := len(json.dumps(settings))) > DEFINITION_BYTES_MAX:
+    size = len(json.dumps(settings))
+    if size > DEFINITION_BYTES_MAX:
         advice = "give the devices a label instead of listing them"
         raise invalid(
             "plan", f"has {size} bytes as JSON, at most {DEFINITION_BYTES_MAX} are allowed: {advice}"
@@ -249,7 +255,8 @@ def _outline(entry: Entry) -> Record | None:
     with suppress(*_DAMAGED):
         if entry.job.kind == KIND and entry.job.generation > 0:
             record = Record(entry, pb.RolloutPlan(), json.loads(entry.state or b"{}"))
-            return record if isinstance(record.state, str) else None
+            if isinstance(record.state, str):
+                return record
     return None
 
 
@@ -271,7 +278,9 @@ def decoded(outlines: Iterable[Record]) -> list[Record]:
 
 def record_of(entry: Entry) -> Record | None:
     record = _outline(entry)
-    return record if record is not None and _completed(record) is not None else None
+    if record is not None and _completed(record) is not None:
+        return record
+    return None
 
 
 class Jobs(NamedTuple):
@@ -289,14 +298,17 @@ class Jobs(NamedTuple):
 
 async def listed(entries: Iterable[Entry], workers: Sequence[Worker], limit: int) -> list[pb.Rollout]:
     """Returns the rollouts for Rollouts.List, decoding only the plans that are listed."""
-    outlines, rollouts = [], list[pb.Rollout]()
+    outlines = []
+    rollouts = list[pb.Rollout]()
     for number, entry in enumerate(entries, 1):
-        if (record := _outline(entry)) is not None:
+        record = _outline(entry)
+        if record is not None:
             outlines.append((record.state not in ENDS, entry.job.created_ms, entry.job.path, record))
         if number % (10 * LISTED_IN_A_TURN) == 0:
             await asyncio.sleep(0)
     for number, (*_, record) in enumerate(sorted(outlines, reverse=True), 1):
-        if (message := _completed(record)) is not None:
+        message = _completed(record)
+        if message is not None:
             message.problem = record.problem(record.entry, workers)
             if len(message.plan.desired.encode()) > LISTED_BYTES_MAX:
                 message.plan.ClearField("desired")
@@ -312,7 +324,8 @@ class Records:
     """The rollouts of one namespace. Methods raise HoldfastError."""
 
     def __init__(self, jobs: Store, namespace: str) -> None:
-        self._jobs, self._namespace = jobs, namespace
+        self._jobs = jobs
+        self._namespace = namespace
 
     def _key(self, part: str, name: str) -> bytes:
         return f"{part}{self._namespace}/{name}".encode()
@@ -333,10 +346,12 @@ class Records:
         if not revision:
             return None
         entry = entry_of(f"{self._namespace}/{name}", revision, definition, None, None)
-        return record_of(entry._replace(state=(await self._read(STATES, name))[0]))
+        state, _ = await self._read(STATES, name)
+        return record_of(entry._replace(state=state))
 
     async def get(self, name: str) -> Record:
-        if (record := await self.find(name)) is None:
+        record = await self.find(name)
+        if record is None:
             advice = f"`holdfast rollout status -n {self._namespace}` lists them"
             raise invalid("name", f"namespace {self._namespace} has no rollout {name!r}: {advice}")
         return record
@@ -364,7 +379,9 @@ class Records:
         status, _ = await self._read(STATUSES, record.job.name)
         lease, _ = await self._read(LEASES, record.job.name)
         entry = entry_of(record.job.path, 0, record.entry.definition, status, lease or None)
-        return record.problem(entry, [] if entry.holder else await self._workers())
+        if entry.holder:
+            return record.problem(entry, [])
+        return record.problem(entry, await self._workers())
 
     async def create(self, records: Sequence[Record], guard: int) -> bool:
         """Stores new rollouts. Returns False if `guard` has changed, or a name is taken.
@@ -390,11 +407,12 @@ class Records:
         """Returns the write that leaves a job only this definition, and the values in `others`."""
         steps = []
         for part in PARTS:
-            key, value = (
-                self._key(part, record.job.name),
-                {DEFINITIONS: definition, **(others or {})}.get(part),
-            )
-            steps.append({"key": key, "delete": {}} if value is None else _put(key, value))
+            key = self._key(part, record.job.name)
+            value = {DEFINITIONS: definition, **(others or {})}.get(part)
+            if value is None:
+                steps.append({"key": key, "delete": {}})
+            else:
+                steps.append(_put(key, value))
         return _Write(record, steps)
 
     async def finish_starts(self, records: Sequence[Record], ended: Container[str] = ()) -> bool:
@@ -402,13 +420,16 @@ class Records:
 
         Returns False if some job has changed since it was read.
         """
+        writes = [self._finishing(each, has_ended=each.job.name in ended) for each in records]
         has_all = True
-        for batch in _batches([self._finishing(each, has_ended=each.job.name in ended) for each in records]):
-            has_all &= await self._write(batch)
+        for batch in _batches(writes):
+            if not await self._write(batch):
+                has_all = False
         return has_all
 
     def _finishing(self, record: Record, *, has_ended: bool) -> _Write:
-        job, now_ms = record.job, self._jobs.now_ms
+        job = record.job
+        now_ms = self._jobs.now_ms
         settings = {name: value for name, value in job.settings.items() if name != START_BY}
         definition = record.entry.changed(settings=settings)
         if not has_ended:
@@ -428,7 +449,8 @@ class Records:
         ended = [each.entry for each in jobs.rollouts if each.may_be_pruned]
         ended.sort(key=lambda each: -(each.status.updated_ms if each.status else each.job.created_ms))
         sizes = accumulate(len(each.definition) + len(each.state) + OTHER_BYTES for each in ended)
-        await remove_jobs(self._jobs, ended[max(1, sum(size <= capacity_bytes for size in sizes)) :])
+        fitting = sum(size <= capacity_bytes for size in sizes)
+        await remove_jobs(self._jobs, ended[max(1, fitting) :])
 
     async def remove(self, records: Sequence[Record]) -> None:
         """Deletes rollouts, unless their jobs have changed since they were read."""
@@ -439,11 +461,10 @@ class Records:
 
         `reason` says why a node has aborted it.
         """
-        settings = record.job.settings | {"goal": goal} | ({"reason": reason} if reason else {})
-        definition = record.entry.changed(settings=settings, paused=is_paused)
-        return await self._write(
-            [_Write(record, [_put(self._key(DEFINITIONS, record.job.name), definition)])]
-        )
+        settings = record.job.settings | {"goal": goal}
+        if reason:
+            settings["reason"] = reason
+        return await self._redefine(record, record.entry.changed(settings=settings, paused=is_paused))
 
     async def add_excuses(self, record: Record, devices: Iterable[str]) -> bool:
         """Notes excuses in the job, where they outlast the documents. Returns False if it has changed."""
@@ -454,10 +475,11 @@ class Records:
             )
         settings = record.job.settings | {"excused": sorted(excused)}
         _check_size(settings)
-        definition = record.entry.changed(settings=settings)
-        return await self._write(
-            [_Write(record, [_put(self._key(DEFINITIONS, record.job.name), definition)])]
-        )
+        return await self._redefine(record, record.entry.changed(settings=settings))
+
+    async def _redefine(self, record: Record, definition: object) -> bool:
+        put = _put(self._key(DEFINITIONS, record.job.name), definition)
+        return await self._write([_Write(record, [put])])
 
     async def set_home(self, record: Record, home: int) -> None:
         """Stores the namespace's `home` id in the rollout's job, unless the job has changed meanwhile."""
@@ -471,10 +493,12 @@ class Records:
         then = [step for each in writes for step in each.steps]
         txn: Any = {"compares": [*unchanged, *compares], "then": [*then, *steps]}
         result = await self._jobs.ask(cache.Operation(txn=txn))
-        for record, (put, *_), saved in writes if result.txn.succeeded else ():
+        if not result.txn.succeeded:
+            return False
+        for record, (put, *_), saved in writes:
             record.entry = entry_of(record.job.path, result.revision, put["put"]["value"], None, None)
             record.saved = saved or record.saved
-        return result.txn.succeeded
+        return True
 
 
 class _Write(NamedTuple):
@@ -487,11 +511,14 @@ class _Write(NamedTuple):
 
 def _batches(writes: Iterable[_Write]) -> Iterator[list[_Write]]:
     """Divides writes into transactions, which have room for one more step."""
-    batch, size = list[_Write](), 0
+    batch = list[_Write]()
+    size = 0
     for write in writes:
+        assert len(write.steps) <= len(PARTS), "a job has one key for each part"
         if len(batch) == (TXN_OPERATIONS_MAX - 1) // len(PARTS) or size > BATCH_BYTES:
             yield batch
-            batch, size = [], 0
+            batch = []
+            size = 0
         batch.append(write)
         size += len(write.steps[0]["put"]["value"])
     if batch:

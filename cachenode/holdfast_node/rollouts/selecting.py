@@ -27,7 +27,7 @@ SURVEY_KEYS: Final = 200
 LISTED_READS_MAX: Final = 1000
 """A longer list is searched by its marks. A shorter one is quick to read, also when the index is missing."""
 INDEX_BYTES: Final = 4
-"""The size of a place in a list of names."""
+"""The size of an index into a list of names."""
 
 Found = tuple[list[Document], bytes]
 """The documents that one step of a search leaves to this node, and where it continues, or b'' at its end."""
@@ -59,21 +59,32 @@ class Selector:
         With `names`, only those devices are read. So are those that the plan lists, unless they are many and
         only the written ones are wanted.
         """
-        self._store, self._around, self._query, self._search = around.inputs.store, around, query, search
-        self._plan, job = record.plan, record.job
+        self._store = around.inputs.store
+        self._around = around
+        self._query = query
+        self._search = search
+        self._plan = record.plan
+        job = record.job
         is_by_marks = query.only_marked and len(record.plan.devices) > LISTED_READS_MAX
-        self._names = names or (() if is_by_marks else record.plan.devices)
+        self._names = names
+        if not names and not is_by_marks:
+            self._names = record.plan.devices
         query.selection.CopyFrom(record.plan.selection)
         search.plan.CopyFrom(record.plan)
         search.plan.ClearField("devices")
-        search.job_id, search.state, search.created_ms = job.id, record.state, job.created_ms
+        search.job_id = job.id
+        search.state = record.state
+        search.created_ms = job.created_ms
         # Without `seals`, a node of 0.7.0 would judge documents as if they had no versions.
         search.home.CopyFrom(RolloutSearch.Home(seals=True, **self._store.home._asdict()))
         search.has_schema = around.has_schema
-        self.survey, self.missing = Survey(fleet_of(record, around), query, search), list[str]()
+        self.survey = Survey(fleet_of(record, around), query, search)
+        self.missing: list[str] = []
         search.has_stood = has_passed(job.settings, record.saved)
-        self.stands, change_id = False, self.survey.fleet.change.id
-        if rule := around.inputs.groups.by_change.get(change_id):
+        self.stands = False
+        change_id = self.survey.fleet.change.id
+        rule = around.inputs.groups.by_change.get(change_id)
+        if rule:
             self.stands = any(it.id == change_id and it.state is State.STANDING for it in rule.changes)
             if search.is_forecast:
                 search.rule.CopyFrom(rule.message())
@@ -86,7 +97,9 @@ class Selector:
 
     def ranges(self) -> list[KeyRange]:
         """Returns ranges of places that can be read at the same time."""
-        return [KeyRange(b"", b"")] if self._names else self._store.ranges_of(self._plan.selection.prefix)
+        if self._names:
+            return [KeyRange(b"", b"")]
+        return self._store.ranges_of(self._plan.selection.prefix)
 
     def read(self, places: KeyRange, limit: Callable[[], int]) -> AsyncGenerator[Found]:
         """Yields the steps of the search in a range. `limit` gives the most documents for the next one."""
@@ -97,10 +110,13 @@ class Selector:
     async def count(self, document: Document) -> None:
         """Judges a device that the search concerns, and adds it to the tally."""
         document.groups = self._around.inputs.groups
-        self.survey.count(document, await self._around.inputs.supply(partial(self.survey.judgment, document)))
+        judgment = await self._around.inputs.supply(partial(self.survey.judgment, document))
+        self.survey.count(document, judgment)
 
     async def _walk(self, places: KeyRange, limit: Callable[[], int]) -> AsyncGenerator[Found]:
-        store, query, around = self._store, self._query, self._around
+        store = self._store
+        query = self._query
+        around = self._around
         self._tell_shards()
         examiner = ShardSurvey(query, around.inputs.groups, around.inputs.rules)
         with Walk(store, query, examiner, places, SURVEY_KEYS) as walk:
@@ -128,7 +144,8 @@ class Selector:
             documents = await gather_all(map(self._read_name, names))
             self.missing += [name for name, each in zip(names, documents, strict=True) if each is None]
             found = [each for each in documents if each is not None and self.survey.concerns(each)]
-            yield found, first.to_bytes(INDEX_BYTES) if first < len(self._names) else b""
+            following = first.to_bytes(INDEX_BYTES) if first < len(self._names) else b""
+            yield found, following
 
     async def _read_name(self, device: str) -> Document | None:
         key = device.encode()

@@ -56,7 +56,10 @@ class RolloutsService:
         group_store: Callable[[str, Call], GroupStore],
         create_namespace: Handler,
     ) -> None:
-        self._context, self._core, self._store, self._group_store = context, core, store, group_store
+        self._context = context
+        self._core = core
+        self._store = store
+        self._group_store = group_store
         self._create_namespace = create_namespace
         self._turns = WeakValueDictionary[str, asyncio.Lock]()
 
@@ -69,7 +72,8 @@ class RolloutsService:
         await context.formed()
         if method == "list" and request.all_namespaces:
             return await self._list_all(request, call)
-        namespace = request.namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
+        namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
+        request.namespace = namespace
         if method != "list":
             check_name(request.name, "name", "rollout name")
         if method == "start":
@@ -89,7 +93,8 @@ class RolloutsService:
 
     def parts_for(self, store: ClusterStore) -> tuple[ClusterStore, Records, GroupStore, Host]:
         """Returns the arguments of `Methods` for the call of a store."""
-        namespace, call = store.namespace, store.call
+        namespace = store.namespace
+        call = store.call
         records = Records(self._store(JOBS_NAMESPACE, call), namespace)
         host = Host(partial(self._prepare, call), partial(self._home, namespace), partial(self._turn, store))
         return store, records, self._group_store(namespace, call), host
@@ -114,13 +119,16 @@ class RolloutsService:
         return await Methods(*self.parts_for(store)).allow(step, inputs, rules, checked_ms)
 
     def _home(self, namespace: str) -> int:
-        if (space := self._core.namespaces.get(namespace)) is None:
+        space = self._core.namespaces.get(namespace)
+        if space is None:
             raise error(Reason.LAGGING, f"namespace {namespace} has just been created or deleted: try again")
         return space.home
 
     async def _list_all(self, request: pb.RolloutsListRequest, call: Call) -> pb.RolloutsListResponse:
-        grants, jobs = call.caller.grants("Rollouts/List"), self._store(JOBS_NAMESPACE, call)
-        if not (names := set(filter(grants.administers, self._core.namespaces))):
+        grants = call.caller.grants("Rollouts/List")
+        jobs = self._store(JOBS_NAMESPACE, call)
+        names = set(filter(grants.administers, self._core.namespaces))
+        if not names:
             return pb.RolloutsListResponse()
         stored = await read_jobs(jobs, [*PARTS, WORKERS])
         entries = (each for each in stored.entries if each.job.namespace in names)
@@ -129,7 +137,8 @@ class RolloutsService:
     def _check_namespace(self, namespace: str, *, is_primary: bool) -> None:
         space = self._core.namespaces.get(namespace)
         if not is_primary:
-            raise error(Reason.READ_ONLY, (space.mirror if space else NO_MIRROR).refusal_text())
+            mirror = space.mirror if space else NO_MIRROR
+            raise error(Reason.READ_ONLY, mirror.refusal_text())
         if namespace == JOBS_NAMESPACE:
             raise messages.invalid("namespace", f"{namespace} cannot have devices: use the fleet's namespace")
         if space is not None and space.eviction.evicts:
@@ -149,10 +158,11 @@ class RolloutsService:
                     raise
             if dry_run:
                 return 0
-        while (space := self._core.namespaces.get(JOBS_NAMESPACE)) is None:
+        while JOBS_NAMESPACE not in self._core.namespaces:
             if self._context.now() > call.deadline:
                 raise error(Reason.DEADLINE, f"this node does not know the namespace {JOBS_NAMESPACE} yet")
             await asyncio.sleep(POLL_S)
+        space = self._core.namespaces[JOBS_NAMESPACE]
         if space.eviction.evicts:
             why = "was not made for jobs, and could lose them: move its keys away, and delete it"
             raise messages.invalid("namespace", f"{JOBS_NAMESPACE} {why}")

@@ -44,7 +44,9 @@ class Standing:
     """The standing rollouts of one namespace, during one call. Methods raise HoldfastError."""
 
     def __init__(self, namespace: str, records: Records, store: GroupStore) -> None:
-        self._namespace, self._records, self._store = namespace, records, store
+        self._namespace = namespace
+        self._records = records
+        self._store = store
 
     async def groups(self) -> Groups:
         """Returns the groups, or raises BUSY if they cannot be edited until the upgrade is finalized."""
@@ -83,7 +85,8 @@ class Standing:
         return change.state is not State.STANDING
 
     def _check_undo(self, record: Record, groups: Groups) -> None:
-        name, rule = record.job.name, groups.by_change.get(record.change_id)
+        name = record.job.name
+        rule = groups.by_change.get(record.change_id)
         if rule is None and record.stands:
             raise invalid(
                 "name",
@@ -104,17 +107,21 @@ class Standing:
         Returns None if the job has changed meanwhile. Raises BUSY while its start may be under way.
         """
         groups = await self.groups()
-        change, has_ended = _change_of(record, groups), record.state in ENDS
+        change = _change_of(record, groups)
+        has_ended = record.state in ENDS
         if change is None:
-            return groups if await self._do_without_change(record, now_ms) else None
+            if await self._do_without_change(record, now_ms):
+                return groups
+            return None
         if record.is_starting and not await self._records.finish_starts([record]):
             return None
         if change.state is State.TRYING or not has_ended:
             groups = await self._move_and_confirm(groups, {change.id: _proposed_by(record)})
         goal = _goal_for(record, _change_of(record, groups))
-        if goal == record.goal or has_ended or await self._records.change(record, goal, is_paused=False):
+        if goal == record.goal or has_ended:
             return groups
-        return None
+        has_followed = await self._records.change(record, goal, is_paused=False)
+        return groups if has_followed else None
 
     async def _do_without_change(self, record: Record, now_ms: int) -> bool:
         """Aborts a job that needs a change which the rules lack. Returns False if the job has changed."""
@@ -136,10 +143,11 @@ class Standing:
             rollouts = (await self._records.read()).rollouts
         elif rollouts is None:
             rollouts = filter(None, [await self._records.find(change.rollout) for change in tried])
-        proposed = {each.change_id: _proposed_by(each) for each in (rollouts if tried else ())}
-        return await self._move_and_confirm(
-            groups, {it.id: proposed.get(it.id, State.ABORTED) for it in tried}
-        )
+        proposed = {}
+        if tried:
+            proposed = {each.change_id: _proposed_by(each) for each in rollouts}
+        states = {change.id: proposed.get(change.id, State.ABORTED) for change in tried}
+        return await self._move_and_confirm(groups, states)
 
     async def _move_and_confirm(self, groups: Groups, states: Mapping[int, State]) -> Groups:
         moved = await self._move(groups, states)
@@ -149,25 +157,32 @@ class Standing:
 
     async def _move(self, groups: Groups, states: Mapping[int, State]) -> Groups:
         """Moves changes on as far as they can go, and returns the groups afterwards."""
-        while edited := self._moved(groups, states):
+        while True:
+            edited = self._moved(groups, states)
+            if not edited:
+                return groups
             await self._store.write(edited)
             groups = await self._store.read()
-        return groups
 
     def _moved(self, groups: Groups, states: Mapping[int, State]) -> list[GroupRule]:
         edited: dict[str, GroupRule] = {}
         for change_id, state in states.items():
-            if (stored := groups.by_change.get(change_id)) is None:
+            stored = groups.by_change.get(change_id)
+            if stored is None:
                 continue
             rule = edited.get(stored.name, stored)
-            if (moved := rule.with_state(change_id, state)) is not rule:
-                is_back = stored.is_deleted and not moved.is_deleted
-                edited[rule.name] = self._revived(moved, groups) if is_back else moved
+            moved = rule.with_state(change_id, state)
+            if moved is rule:
+                continue
+            if stored.is_deleted and not moved.is_deleted:
+                moved = self._revived(moved, groups)
+            edited[rule.name] = moved
         return [*edited.values()]
 
     def _revived(self, rule: GroupRule, groups: Groups) -> GroupRule:
         """Returns a deleted group as the youngest, so that it counts against the limits again."""
-        if other := groups.by_selection.get(rule.selection):
+        other = groups.by_selection.get(rule.selection)
+        if other:
             advice = f"delete that one first with `holdfast group delete {other.name} -n {self._namespace}`"
             raise invalid(
                 "group", f"{rule.name} cannot return, because {other.name} has its selection: {advice}"
@@ -188,7 +203,9 @@ def _proposed_by(record: Record) -> State:
         return _STATE_OF_GOAL[record.goal]
     if record.saved.get("reason"):
         return State.ABORTED
-    return State.STANDING if record.has_passed else State.TRYING
+    if record.has_passed:
+        return State.STANDING
+    return State.TRYING
 
 
 def _goal_for(record: Record, change: GroupChange | None) -> str:
@@ -198,5 +215,7 @@ def _goal_for(record: Record, change: GroupChange | None) -> str:
     if change.state is State.UNDONE:
         return Goal.UNDO
     if change.state is State.ABORTED:  # an automatic abort keeps its finding until an operator acts
-        return record.goal if record.saved.get("reason") else Goal.ABORT
+        if record.saved.get("reason"):
+            return record.goal
+        return Goal.ABORT
     return Goal.RUN

@@ -101,7 +101,10 @@ class Starter:
     """Carries out one `Order`. Methods raise HoldfastError."""
 
     def __init__(self, store: Store, records: Records, standing: Standing, host: Host) -> None:
-        self._store, self._records, self._standing, self._host = store, records, standing, host
+        self._store = store
+        self._records = records
+        self._standing = standing
+        self._host = host
         self._examined: dict[Hashable, _Examined] = {}
 
     async def start(self, order: Order) -> Started:
@@ -124,7 +127,9 @@ class Starter:
             if is_stored:
                 return await self._enter(proposal)
             proposal = await self._propose(order)
-        return await self._finish(proposal) if order.is_standing else proposal
+        if order.is_standing:
+            return await self._finish(proposal)
+        return proposal
 
     # ---- checking ----
 
@@ -149,12 +154,14 @@ class Starter:
         edit = Edit(before)
         async for record in paced(records):
             edit.add(record)
-        ties = Ties(after := edit.result())
+        after = edit.result()
+        ties = Ties(after)
         await ties.check_selections(before, [rule.name for rule in edit.rules])
         return _Proposal(jobs, records, before, after, ties)
 
     async def _with_pending(self, groups: Groups, jobs: Jobs) -> Groups:
-        edit, now_ms = Edit(groups), self._store.now_ms
+        edit = Edit(groups)
+        now_ms = self._store.now_ms
         async for record in paced([each for each in jobs.rollouts if _is_pending(each, groups)]):
             if decoded([record]) and now_ms < record.job.settings[START_BY]:
                 with suppress(InvalidError):  # its own start will be refused
@@ -166,7 +173,8 @@ class Starter:
 
     def _unexamined(self, proposal: _Proposal) -> list[tuple[Record, list[Change], set[int]]]:
         """Returns the rollouts whose devices must be read, each with its rivals and `_Examined.rivals`."""
-        is_standing, wanted = proposal.ties is not None, []
+        is_standing = proposal.ties is not None
+        wanted = []
         others = [
             it for it in proposal.jobs.rollouts if it.is_staging and not (is_standing and it.is_standing)
         ]
@@ -188,10 +196,15 @@ class Starter:
         inputs = self._inputs(proposal.after if proposal.ties else self._store.groups)
         forecasts = []
         async for record, rivals, ids in paced(self._unexamined(proposal)):
-            forecasts.append(Forecast(record, await self._around(inputs, record), rivals, proposal.ties))
-            self._examined[_key_of(record)] = _Examined(forecasts[-1], ids)
+            around = await self._around(inputs, record)
+            forecast = Forecast(record, around, rivals, proposal.ties)
+            forecasts.append(forecast)
+            self._examined[_key_of(record)] = _Examined(forecast, ids)
         await run_forecasts(self._store, forecasts)
-        if proposal.ties and forecasts and (text := await inputs.supply(inputs.schema)):
+        text = ""
+        if proposal.ties and forecasts:
+            text = await inputs.supply(inputs.schema)
+        if text:
             async for forecast in paced(forecasts):
                 check_values(forecast.plan, text)
                 if schema.is_slow(text):
@@ -247,14 +260,16 @@ class Starter:
         records = [
             each for each in started.records if each.is_starting and each.change_id in groups.by_change
         ]
-        if not await self._records.finish_starts(records, await self._without_members(records, groups)):
+        without_members = await self._without_members(records, groups)
+        if not await self._records.finish_starts(records, without_members):
             for record in [each for each in records if each.is_starting]:
                 await self._align(record)
         return started
 
     async def _without_members(self, records: Sequence[Record], groups: Groups) -> set[str]:
         """Names the rollouts that have nobody to rewrite. A device may have joined since the forecast."""
-        inputs, forecasts = self._inputs(groups), {}
+        inputs = self._inputs(groups)
+        forecasts = {}
         async for record in paced(it for it in records if it.is_active and not it.job.settings["total"]):
             forecasts[record.job.name] = Forecast(record, await self._around(inputs, record), [], None)
         try:
@@ -265,16 +280,21 @@ class Starter:
 
     async def _align(self, record: Record) -> None:
         """Finishes the start of a job that somebody has changed meanwhile."""
-        while (found := await self._records.find(record.job.name)) and found.job.id == record.job.id:
+        while True:
+            found = await self._records.find(record.job.name)
+            if found is None or found.job.id != record.job.id:
+                return
             if await self._standing.align(found, self._store.now_ms) is not None:
-                record.entry, record.saved = found.entry, found.saved
+                record.entry = found.entry
+                record.saved = found.saved
                 return
 
 
 def planned(record: Record) -> pb.Rollout:
     """Returns a rollout as a dry run shows it."""
     rollout = record.message()
-    rollout.state, rollout.waits_for = "planned", ""
+    rollout.state = "planned"
+    rollout.waits_for = ""
     return rollout
 
 
@@ -290,7 +310,8 @@ def _take_over(records: Sequence[Record], earlier: Sequence[Record]) -> None:
     """Lets new records replace the jobs of an earlier attempt that have their names."""
     by_name = {each.job.name: each.entry for each in earlier}
     for record in records:
-        if (old := by_name.get(record.job.name)) is not None:
+        old = by_name.get(record.job.name)
+        if old is not None:
             job = replace(record.job, id=old.job.id, generation=old.job.generation + 1)
             record.entry = record.entry._replace(job=job, revision=old.revision)
 

@@ -27,7 +27,8 @@ async def visit_fleet(store: Store, visit: Callable[[Document], Awaitable[None]]
             while True:
                 part = await walk.next_part(SCAN_KEYS)
                 for item in part.items:
-                    if document := document_in(item.key, item.value, item.revision, store.now_ms, store.home):
+                    document = document_in(item.key, item.value, item.revision, store.now_ms, store.home)
+                    if document:
                         await visit(document)
                 if not part.next:
                     return
@@ -52,7 +53,8 @@ async def count_heirs(store: Store, group: str) -> int:
         nonlocal count
         document.groups = store.groups
         with suppress(HoldfastError, *DAMAGE):
-            count += group in Settings(document, Conditions()).notes.inherited.values()
+            if group in Settings(document, Conditions()).notes.inherited.values():
+                count += 1
 
     await visit_fleet(store, visit)
     return count

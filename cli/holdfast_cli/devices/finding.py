@@ -90,13 +90,15 @@ def list_devices(
         _count(options, namespace, selection, count_by, limit)
         return
     columns = _columns_of(selection)
-    rows, ages_ms, doubts = [], set(), list["Doubt"]()
+    rows = []
+    ages_ms = set()
+    doubts = list["Doubt"]()
     has_problems = selection["default_problems"]
 
     async def work(client: Client) -> None:
         seen = 0
         async for each in client.devices.list(**selection, stamps=has_problems, on_doubt=doubts.append):
-            if seen == (limit or (None if options.is_json else ROWS_DEFAULT)):
+            if seen == _rows_max(options, limit):
                 note(f"there are more than {count_text(seen, 'device')}: raise --limit")
                 break
             seen += 1
@@ -137,6 +139,15 @@ def _columns_of(selection: Fields) -> list[tuple[str, Callable[[Device], str]]]:
     return columns
 
 
+def _rows_max(options: Options, limit: int | None) -> int | None:
+    """Returns how many rows to print, or None for all."""
+    if limit:
+        return limit
+    if options.is_json:
+        return None
+    return ROWS_DEFAULT
+
+
 def _json_of(device: Device, selection: Fields) -> Fields:
     fields = showing.fields(device)
     if selection["default_problems"]:
@@ -154,13 +165,17 @@ def _count(
             options, namespace, None, lambda client: client.devices.count(**selection, by=by)
         )
     print_staleness([counts.age_ms])
-    groups = counts.groups[: limit or (None if options.is_json else ROWS_DEFAULT)]
+    groups = counts.groups[: _rows_max(options, limit)]
     total = counts.total if by else min(counts.total, limit or counts.total)
     if options.is_json:
-        listed = [{"values": dict(zip(by, values, strict=True)), "count": count} for values, count in groups]
-        more = {"groups": listed} if by else {}
-        doubts = {"doubts": [vars(each) for each in counts.doubts]} if counts.doubts else {}
-        print_json({"count": total, **more, **doubts})
+        document: dict[str, Any] = {"count": total}
+        if by:
+            document["groups"] = [
+                {"values": dict(zip(by, values, strict=True)), "count": count} for values, count in groups
+            ]
+        if counts.doubts:
+            document["doubts"] = [vars(each) for each in counts.doubts]
+        print_json(document)
     elif by:
         rows = [(count, *(showing.cell(each) or "(missing)" for each in values)) for values, count in groups]
         print_table(("DEVICES", *map(patches.printable, by)), rows)
@@ -199,7 +214,8 @@ def watch(options: Options, prefix: str, count: int | None, file: Path | None, n
                 seen = 0
                 async for change in changes:
                     _print_change(options, change)
-                    if (seen := seen + 1) == count:
+                    seen = seen + 1
+                    if seen == count:
                         return
 
     async def work(client: Client) -> None:
@@ -217,7 +233,9 @@ def watch(options: Options, prefix: str, count: int | None, file: Path | None, n
 def _read_point(file: Path) -> str | None:
     content = read_state(file)
     try:
-        return None if content is None else str(json.loads(content)["fleet_point"])
+        if content is None:
+            return None
+        return str(json.loads(content)["fleet_point"])
     except KeyError, TypeError, ValueError:
         raise CommandError(f"{file} is not the position of a `device watch`: use another file") from None
 
@@ -230,7 +248,11 @@ def _print_change(options: Options, change: FleetChange) -> None:
     if options.is_json:
         print_json_line({**vars(change), "fields": [*change.fields]})
         return
-    lines: list[tuple[Any, ...]] = [("created",)] * change.created + [("deleted",)] * change.deleted
+    lines: list[tuple[Any, ...]] = []
+    if change.created:
+        lines.append(("created",))
+    if change.deleted:
+        lines.append(("deleted",))
     lines += [(path, patches.dumps(value)) for path, value in change.fields.items()]
     for line in lines:
         click.echo("\t".join(map(patches.printable, (change.device, *line))))

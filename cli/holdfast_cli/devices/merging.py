@@ -29,7 +29,9 @@ def outcome_of(response: Any) -> Outcome:
         return OUTCOMES[response.result]
     if isinstance(response, HoldfastError):
         return response
-    return "kept" if response.superseded else "merged"
+    if response.superseded:
+        return "kept"
+    return "merged"
 
 
 def is_superseded(request: pb.DevicesImportRequest, stored: pb.DevicesGetResponse) -> bool:
@@ -41,8 +43,11 @@ def is_superseded(request: pb.DevicesImportRequest, stored: pb.DevicesGetRespons
 
 def sections_after(request: pb.DevicesImportRequest, stored: pb.DevicesGetResponse) -> effects.Sections:
     """Returns a device's sections after the merge. One that exists takes only the file's own values."""
-    given = effects.own_sections_of if stored.HasField("document") else effects.sections_of
-    return effects.merged(effects.sections_of(stored.document), given(request.document))
+    if stored.HasField("document"):
+        given = effects.own_sections_of(request.document)
+    else:
+        given = effects.sections_of(request.document)
+    return effects.merged(effects.sections_of(stored.document), given)
 
 
 async def read(client: Client, requests: Sequence[pb.DevicesImportRequest]) -> list[Any]:
@@ -59,13 +64,17 @@ async def merge(
     outcomes: list[Outcome] = [""] * len(requests)
     left = list(range(len(requests)))
     for _ in range(ATTEMPTS):
-        writes, trials = {}, set()
+        writes = {}
+        trials = set()
         for at, stored in zip(left, await read(client, [requests[at] for at in left]), strict=True):
             if isinstance(stored, HoldfastError):
                 outcomes[at] = stored
-            elif is_superseded(requests[at], stored):
+                continue
+            if is_superseded(requests[at], stored):
                 outcomes[at] = "kept"
-            elif (write := _write_of(requests[at], stored, dry_run)) is None:
+                continue
+            write = _write_of(requests[at], stored, dry_run)
+            if write is None:
                 outcomes[at] = "unchanged"
             elif dry_run and type(write) is pb.DevicesUpdateRequest:
                 writes[at] = _trial_of(write, requests[at], stored)
@@ -77,7 +86,8 @@ async def merge(
             outcomes[at] = "merged" if is_accepted_trial else outcome_of(response)
             if outcomes[at] == "kept" and type(response) is pb.DevicesImportResponse:
                 outcomes[at] = error(Reason.CONDITION_FAILED, "another writer created it during the import")
-        if not (left := [at for at in writes if isinstance(outcomes[at], ConditionFailedError)]):
+        left = [at for at in writes if isinstance(outcomes[at], ConditionFailedError)]
+        if not left:
             break
     return outcomes
 
@@ -106,13 +116,15 @@ def _write_of(request: pb.DevicesImportRequest, stored: pb.DevicesGetResponse, d
             getattr(new.document, name).json = patches.dumps(values)
         return new
     texts: dict[str, Any] = effects.changes(before, after)
-    given, row = request.document, None
+    given = request.document
+    row = None
     if given.HasField("row_version"):
         is_known = (
             stored.document.HasField("row_version") and stored.document.row_version == given.row_version
         )
         if texts or not is_known:
-            texts, row = {"desired": "{}"} | texts, pb.DeviceRow(version=given.row_version)
+            texts = {"desired": "{}"} | texts
+            row = pb.DeviceRow(version=given.row_version)
     if not texts:
         return None
     revision = max(getattr(stored.document, name).revision for name in texts)

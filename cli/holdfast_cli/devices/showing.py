@@ -16,7 +16,9 @@ if TYPE_CHECKING:
 
 CELL_CHARS_MAX = 60
 SECTIONS = ("desired", "reported", "labels")
-_REMOVED, _UNCONFIRMED, _UNKNOWN = "removed but still reported", "unconfirmed", "unknown"
+_REMOVED = "removed but still reported"
+_UNCONFIRMED = "unconfirmed"
+_UNKNOWN = "unknown"
 _EXPLANATIONS = {
     _REMOVED: "it may still run the old value",
     _UNCONFIRMED: "it may run a deleted value, or went down during a soak time",
@@ -25,11 +27,15 @@ _EXPLANATIONS = {
 
 
 def cut(text: str, chars_max: int = CELL_CHARS_MAX) -> str:
-    return patches.printable(text[:chars_max] + "..." * (len(text) > chars_max))
+    if len(text) > chars_max:
+        text = text[:chars_max] + "..."
+    return patches.printable(text)
 
 
 def cell(value: Any) -> str:
-    return "" if value is None else cut(patches.dumps(value))
+    if value is None:
+        return ""
+    return cut(patches.dumps(value))
 
 
 def labels(device: Device) -> str:
@@ -39,7 +45,9 @@ def labels(device: Device) -> str:
 def _unconfirmed(device: Device) -> dict[str, list[patches.Path]]:
     """Returns the fields that may be out of sync although the delta lacks them, by their kind."""
     kinds: dict[str, list[patches.Path]] = {kind: [] for kind in _EXPLANATIONS}
-    delta, desired, reported = patches.fields(device.delta), dict(device.desired), dict(device.reported)
+    delta = patches.fields(device.delta)
+    desired = dict(device.desired)
+    reported = dict(device.reported)
     for pointer in dict.fromkeys([*device.unconfirmed, *device.unverified]):
         path = patches.path_of(pointer)
         if path in delta:
@@ -59,7 +67,9 @@ def differences(device: Device) -> str:
     def names(paths: Iterable[patches.Path]) -> str:
         return cut(",".join(map(patches.where, paths)))
 
-    parts = [names(patches.fields(device.delta))] if device.delta else []
+    parts = []
+    if device.delta:
+        parts.append(names(patches.fields(device.delta)))
     parts += [f"{kind}: {names(paths)}" for kind, paths in _unconfirmed(device).items()]
     if device.refused_row:
         parts.append("row refused")
@@ -76,10 +86,10 @@ def _verdicts(device: Device) -> dict[patches.Path, str]:
 
 def connection_lines(device: Device) -> list[str]:
     connection = device.connection
-    lines = [
-        f"connection: {connection.state}"
-        + f" since {time_text(connection.since_ms or 0)}" * bool(connection.since_ms)
-    ]
+    state = f"connection: {connection.state}"
+    if connection.since_ms:
+        state += f" since {time_text(connection.since_ms)}"
+    lines = [state]
     if connection.rejection:
         title = "last request rejected" if connection.rejected else "an earlier request was rejected"
         lines.append(
@@ -90,7 +100,9 @@ def connection_lines(device: Device) -> list[str]:
 
 def part(device: Device, root: str) -> Any:
     """Returns the part of a device that a path starting with `root` refers to."""
-    return vars(device.connection) if root == "connection" else getattr(device, root)
+    if root == "connection":
+        return vars(device.connection)
+    return getattr(device, root)
 
 
 def fields(device: Device) -> Fields:
@@ -116,10 +128,13 @@ def _sources(device: Device) -> dict[str, Fields]:
         pointer = patches.pointer(path)
         default = device.defaults.get(pointer)
         is_object = path not in desired and patches.at(dict(device.desired), path) is not None
-        kind, name = (None if is_object else device.source(pointer)) or ("none", None)
+        origin = None if is_object else device.source(pointer)
+        kind, name = origin or ("none", None)
         if kind == "none" and default is None:
             continue
-        source: Fields = {"source": kind} | ({kind: name} if name else {})
+        source: Fields = {"source": kind}
+        if name:
+            source[kind] = name
         if default and default.applies:
             source["rollout"] = default.rollout
         elif default:
@@ -135,7 +150,8 @@ def _source_text(source: Fields) -> str:
     text = " ".join(filter(None, (kind, source.get(kind))))
     if kind == "none":
         text = "withheld" if "problem" in source else "covered"
-    if default := source.get("default"):
+    default = source.get("default")
+    if default:
         text += f" (group {default['group']}: {cell(default['value'])})"
     return patches.printable(text)
 
@@ -173,17 +189,24 @@ def print_device(device: Device) -> None:
     if device.version:
         click.echo(f"version: {device.version}")
     if device.row_version is not None:
-        click.echo(f"row version: {device.row_version}" + " (deleted)" * bool(device.row_deleted))
+        line = f"row version: {device.row_version}"
+        if device.row_deleted:
+            line += " (deleted)"
+        click.echo(line)
     click.echo("revisions: " + ", ".join(f"{name} {getattr(device, name).revision}" for name in SECTIONS))
     if device.refused_row:
         click.echo(f"row refused: {patches.printable(device.refused_row)} (it keeps its earlier settings)")
     for kind, paths in _unconfirmed(device).items():
         click.echo(f"{kind}: {', '.join(map(patches.where, paths))} ({_EXPLANATIONS[kind]})")
-    desired, reported = patches.fields(device.desired), patches.fields(device.reported)
-    verdicts, sources = _verdicts(device), _sources(device)
-    stamps, rows = device.reported.stamps | device.desired.stamps, []
+    desired = patches.fields(device.desired)
+    reported = patches.fields(device.reported)
+    verdicts = _verdicts(device)
+    sources = _sources(device)
+    stamps = device.reported.stamps | device.desired.stamps
+    rows = []
     for path in sorted({*reported, *map(patches.path_of, sources)}):
-        revision, time_ms = stamps.get(pointer := patches.pointer(path), ("", 0))
+        pointer = patches.pointer(path)
+        revision, time_ms = stamps.get(pointer, ("", 0))
         values = cell(desired.get(path)), cell(reported.get(path))
         source = _source_text(sources[pointer]) if pointer in sources else ""
         differs = verdicts.get(path, "no")

@@ -51,7 +51,8 @@ async def _lacks_worker(client: Client, rollout: Rollout) -> bool:
 async def for_worker(client: Client, name: str) -> Rollout:
     """Waits up to WORKER_S for a worker to run the rollout, and returns its latest state."""
     for _ in range(int(WORKER_S / POLL_S)):
-        if not await _lacks_worker(client, rollout := await client.rollouts.get(name)):
+        rollout = await client.rollouts.get(name)
+        if not await _lacks_worker(client, rollout):
             break
         await asyncio.sleep(POLL_S)
     return rollout
@@ -63,17 +64,22 @@ async def until_settled(client: Client, name: str) -> Rollout:
     Short outages do not end the wait.
     """
     clock = asyncio.get_running_loop().time
-    worked_at, printed_at, printed = clock(), clock(), ""
+    worked_at = clock()
+    printed_at = clock()
+    printed = ""
     while True:
         try:
-            if (rollout := await client.rollouts.get(name)).is_settled:
+            rollout = await client.rollouts.get(name)
+            if rollout.is_settled:
                 return rollout
             progress = (
                 f"{rollout.state} {name}: {showing.counts_text(rollout)}. It waits for {rollout.waits_for}"
             )
             text = rollout.problem or progress
-            if rollout.problem and (effect := showing.group_text(rollout)):
-                text += f". Group {effect}"
+            if rollout.problem:
+                effect = showing.group_text(rollout)
+                if effect:
+                    text += f". Group {effect}"
             if not await _lacks_worker(client, rollout):
                 worked_at = clock()
         except HoldfastError as failure:
@@ -83,6 +89,7 @@ async def until_settled(client: Client, name: str) -> Rollout:
         if clock() > worked_at + max(STUCK_S, client.timeout_s):
             raise CommandError(f"rollout {name} is stored, but makes no progress: {text}", EXIT_UNKNOWN)
         if clock() > printed_at + PROGRESS_INTERVAL_S and text != printed:
-            printed_at, printed = clock(), text
+            printed_at = clock()
+            printed = text
             note(text)
         await asyncio.sleep(POLL_S)

@@ -164,7 +164,9 @@ class Rollouts:
                 first = first or rollout
                 if rollout.is_settled:
                     break
-                why = f"it is {rollout.state}" + (f": {rollout.problem}" if rollout.problem else "")
+                why = f"it is {rollout.state}"
+                if rollout.problem:
+                    why += f": {rollout.problem}"
             except HoldfastError as exc:
                 if not is_transient(exc.reason):
                     raise
@@ -202,7 +204,8 @@ class Rollouts:
             outcomes: The verdicts, such as "bad", or outcomes to select. By default all devices are returned.
             timeout_s: The timeout for each page. Defaults to the client's timeout.
         """
-        wanted, place = texts_of(outcomes, "outcomes") or list(VERDICTS), b""
+        wanted = texts_of(outcomes, "outcomes") or list(VERDICTS)
+        place = b""
         binding = Binding()
         while True:
             request = pb.RolloutsSurveyRequest(name=text(name, "name"), outcomes=wanted, page=place)
@@ -210,7 +213,8 @@ class Rollouts:
                 page = await self._call(request, timeout_s)
             for each in page.devices:
                 yield device_of(each)
-            if not (place := page.next):
+            place = page.next
+            if not place:
                 return
 
     async def _change(
@@ -232,12 +236,16 @@ def _was_taken_back(rollout: Rollout) -> bool:
 
 def _unless_empty(chosen: DeviceSelection, all_devices: bool) -> DeviceSelection | None:
     """Leaves out a selection that is empty by mistake. Before finalizing, nodes take it for all devices."""
-    return chosen if flag(all_devices, "all_devices") or chosen.ListFields() else None
+    if flag(all_devices, "all_devices") or chosen.ListFields():
+        return chosen
+    return None
 
 
 def _names(devices: Iterable[str] | None) -> list[str]:
-    names = [] if devices is None else texts_of(devices, "devices")
-    if devices is not None and not names:
+    if devices is None:
+        return []
+    names = texts_of(devices, "devices")
+    if not names:
         raise invalid("devices", "is empty, so it matches no device. For all devices, leave it out")
     return names
 
