@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import click
+from holdfast._shared.quantities import parse_duration, parse_size
 
 if TYPE_CHECKING:  # generic for type checkers only in newer clicks
     _ParamType = click.ParamType[Any]
@@ -19,59 +20,14 @@ else:
 # The planner's policies, as they are typed. admin/planner.py maps them to the enum.
 POLICIES = ("split-by-size", "split-by-load", "merge", "balance", "replace", "drain")
 
-_SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*(?:([kmgt])(?:i?b?)|b|bytes?)?\Z", re.IGNORECASE)
 _COUNT = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([kKMG]?)\Z")
 _ZERO = re.compile(r"0+(?:\.0+)?\s*[a-z]*\Z", re.IGNORECASE)
 _BITS = re.compile(r"[KMGT]i?b")
 _HASH = re.compile(r"[0-9a-fA-F]{1,16}\Z")
 _HOST = re.compile(r"[\w.:%\[\]-]{1,256}\Z")
-_POWERS = {"k": 1, "m": 2, "g": 3, "t": 4}
+_POWERS = {"k": 1, "m": 2, "g": 3}
 
-_NUMBER = r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)"
-_MINUTES_OR_MONTHS = re.compile(rf"{_NUMBER}\s*M\Z")
-_SECONDS = re.compile(rf"{_NUMBER}(e[+-]?[0-9]+)?\Z", re.IGNORECASE)
-# Units from the longest to the shortest, each with its length in ms. A part such as `30 min` ends at the next
-# part, at a comma or an `and` before it, or at the end.
-_UNITS = (
-    (r"w|weeks?", 604_800_000),
-    (r"d|days?", 86_400_000),
-    (r"h|hrs?|hours?", 3_600_000),
-    (r"m|mins?|minutes?", 60_000),
-    (r"s|secs?|seconds?", 1000),
-    (r"ms|msecs?|millis|milliseconds?", 1),
-)
-_PARTS = "(?=.)" + "".join(
-    rf"(?:{_NUMBER}\s*(?:{names})(?![a-z])(?:,?\s*(?:and\s+)?(?=[0-9.]))?)?" for names, _ in _UNITS
-)  # compiled at its first use, which takes some milliseconds
-# ISO 8601, such as P1DT12H. Years and months have no fixed length.
-_ISO = re.compile(
-    rf"P(?=.)(?:{_NUMBER}W)?(?:{_NUMBER}D)?(?:T(?=.)(?:{_NUMBER}H)?(?:{_NUMBER}M)?(?:{_NUMBER}S)?)?\Z",
-    re.IGNORECASE,
-)
 _NEVER = "for a key that does not expire, write never or leave the ttl out (in a file: leave it empty)"
-
-
-def parse_duration(text: str) -> float:
-    """Parses a duration such as 500ms, 30s, 5 min, 1h30m, 2 hours, 7d or PT1H into ms.
-
-    A bare number is a number of seconds.
-
-    Raises:
-        ValueError: the text is not a duration, or has more than one meaning.
-    """
-    stripped = text.strip()
-    if _SECONDS.match(stripped):
-        length = float(stripped) * 1000
-    elif _MINUTES_OR_MONTHS.match(stripped):
-        raise ValueError(f"{text!r} may mean minutes or months: write min for minutes, d for days")
-    elif match := _ISO.match(stripped) or re.fullmatch(_PARTS, stripped, re.IGNORECASE):
-        lengths = zip(match.groups(), _UNITS, strict=False)
-        length = sum(float(number) * unit for number, (_, unit) in lengths if number)
-    else:
-        raise ValueError(f"{text!r} is not a duration such as 500ms, 30s, 5min, 1h30m, 2 hours, 7d")
-    if length == float("inf"):
-        raise ValueError(f"{text!r} is not a duration: it must be finite")
-    return length
 
 
 def parse_ttl(text: str) -> int | None:
@@ -99,18 +55,7 @@ def _ttl_option(text: str) -> int | None:
 
 
 def _size(text: str) -> int:
-    """Parses a size such as 64KiB, 256 MB or 1.5GiB into bytes.
-
-    A bare number is bytes. K, M, G and T are powers of 1024 however they are spelt.
-    """
-    match = _SIZE.match(text.strip())
-    if match is None:
-        raise ValueError(f"{text!r} is not a size such as 64KiB, 256 MB, 1.5GiB")
-    number, unit = match.groups()
-    scale = 1024 ** _POWERS.get((unit or "").lower(), 0)
-    if scale == 1 and "." in number:
-        raise ValueError(f"{text!r} is not a whole number of bytes; add a unit, such as {number}GiB")
-    size: int = round(float(number) * scale) if "." in number else int(number) * scale
+    size = parse_size(text)
     if not 0 < size < 1 << 63:
         raise ValueError(f"{text!r} is not a size: it must be more than 0 bytes and below 8 EiB")
     return size

@@ -5,11 +5,12 @@ Environment variables are always text, so a file and the environment accept the 
 
 from __future__ import annotations
 
+import math
 import re
-from fractions import Fraction
 from typing import Any
 
 from holdfast._redaction import has_secret, redact
+from holdfast._shared.quantities import parse_duration, parse_size
 
 from holdfast_node.config.errors import ConfigError
 from holdfast_node.config.settings import Setting
@@ -26,18 +27,6 @@ _TRUTHS = {
     "0": False,
 }
 _INTEGER = re.compile(r"[+-]?[0-9](?:_?[0-9])*\Z")
-_QUANTITY = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([a-z]+)\Z")
-_UNITS = {
-    "ms": {"ms": 1, "s": 1000, "m": 60_000, "min": 60_000, "h": 3_600_000, "d": 86_400_000},
-    "bytes": {
-        "b": 1,
-        **{
-            f"{letter}{rest}": 1024**power
-            for power, letter in enumerate("kmgt", 1)
-            for rest in ("", "b", "ib")
-        },
-    },
-}
 _EXAMPLES = {"ms": ' or a duration such as "300ms"', "bytes": ' or a size such as "64MiB"', "": ""}
 # Longer numbers exceed every limit, and Python refuses to convert very long ones.
 _DIGITS_MAX = 30
@@ -91,11 +80,14 @@ def _number(text: str, unit: str) -> int | None:
         return None
     if _INTEGER.match(text):
         return int(text)
-    match = _QUANTITY.match(text)
-    if not unit or match is None or match[2] not in _UNITS[unit]:
+    if not unit or not text[-1:].isalpha():  # only a whole number may go without a unit
         return None
-    number = Fraction(match[1]) * _UNITS[unit][match[2]]
-    return int(number) if number.denominator == 1 else None
+    try:
+        number = parse_duration(text) if unit == "ms" else parse_size(text)
+    except ValueError:
+        return None
+    whole = round(number)
+    return whole if math.isclose(number, whole, rel_tol=1e-14) else None  # 1.001 * 1000 is not exact
 
 
 def _check_text(key: str, text: str) -> None:
