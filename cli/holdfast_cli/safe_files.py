@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 import sys
-import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import IO
+
+from holdfast._shared import atomic_files
 
 
 @contextmanager
@@ -36,20 +37,8 @@ def replace_file(path: Path, data: bytes, mode: int = 0o600, *, syncs: bool = Tr
         file.write(data)
 
 
-@contextmanager
-def replacing(path: Path, mode: int = 0o600, *, syncs: bool = True) -> Iterator[IO[bytes]]:
-    """Yields a temporary file that replaces `path` if the block succeeds. May raise OSError."""
+def replacing(path: Path, mode: int = 0o600, *, syncs: bool = True) -> AbstractContextManager[IO[bytes]]:
+    """Provides a temporary file that replaces `path` if the block succeeds. May raise OSError."""
     from holdfast_raft.platform import operating_system  # late, because help pages load this module
 
-    file = tempfile.NamedTemporaryFile(dir=path.parent, delete=False)  # noqa: SIM115 - renamed below
-    try:
-        with file:
-            yield file
-            file.flush()
-            if syncs:
-                operating_system.sync(file.fileno())
-        Path(file.name).chmod(mode)
-        Path(file.name).replace(path)
-    except BaseException:
-        Path(file.name).unlink(missing_ok=True)
-        raise
+    return atomic_files.replacing(path, mode=mode, sync=operating_system.sync if syncs else None)

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+from holdfast._shared import atomic_files
 
 from holdfast_cli.commands import CommandError
 from holdfast_cli.lazy import asyncio
@@ -55,13 +56,10 @@ def read_state(file: Path) -> bytes | None:
 
 def write_state(file: Path, content: bytes) -> None:
     """Replaces the contents of a state file atomically, or raises CommandError."""
-    new = file.with_name(f"{file.name}.{os.getpid()}.new")
     try:
-        new.write_bytes(content)
-        new.replace(file)
+        with atomic_files.replacing(file, mode=None) as new:
+            new.write(content)
     except OSError as error:
-        with suppress(OSError):
-            new.unlink()
         raise CommandError(f"cannot write {file}: {error.strerror}") from None
 
 

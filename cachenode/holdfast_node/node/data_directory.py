@@ -40,6 +40,7 @@ from types import TracebackType
 from typing import Any, NamedTuple, Self
 
 from holdfast._shared import system
+from holdfast._shared.atomic_files import TEMPORARY
 from holdfast._shared.floor import LEVEL_MIN
 from holdfast.shardmap import ShardMap
 from holdfast.token import FIRST_INCARNATION
@@ -52,7 +53,7 @@ from holdfast_raft.wal.records import LogShortened
 from holdfast_raft.wal.replay import Replay
 
 from holdfast_node.feature_levels import LEVEL_MAX
-from holdfast_node.node.durable_files import TEMPORARY, replace_durably, sync_folder
+from holdfast_node.node.durable_files import replace_durably, sync_folder
 from holdfast_node.node.hints import METADATA, Hints
 
 log = logging.getLogger(__name__)

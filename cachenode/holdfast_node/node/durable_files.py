@@ -5,29 +5,15 @@ from __future__ import annotations
 import contextlib
 import os
 from pathlib import Path
-from typing import Final
 
+from holdfast._shared import atomic_files
 from holdfast_raft.platform import operating_system
-
-TEMPORARY: Final = ".new"
 
 
 def replace_durably(file: Path, data: bytes) -> None:
-    """Replaces a file atomically and durably, or raises OSError.
-
-    The temporary file is removed if writing it fails, but is left behind if the rename fails.
-    """
-    temporary = file.with_name(file.name + TEMPORARY)
-    try:
-        temporary.touch(mode=0o600)
-        with temporary.open("wb") as out:
-            out.write(data)
-            out.flush()
-            operating_system.sync(out.fileno())
-    except OSError:
-        temporary.unlink(missing_ok=True)
-        raise
-    temporary.replace(file)
+    """Replaces a file atomically and durably, or raises OSError."""
+    with atomic_files.replacing(file, sync=operating_system.sync, is_only_writer=True) as new:
+        new.write(data)
     sync_folder(file.parent)
 
 

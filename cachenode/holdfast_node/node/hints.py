@@ -21,9 +21,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+from holdfast._shared import atomic_files
 from holdfast_raft.node.disk_supervisor import DiskSupervisor
-
-from holdfast_node.node.durable_files import TEMPORARY
 
 log = logging.getLogger(__name__)
 
@@ -97,11 +96,5 @@ class Hints:
         disk.on_file_thread(partial(self._write_now, name, data), ended)
 
     def _write_now(self, name: str, data: bytes) -> None:
-        temporary = self._writable_path(name + TEMPORARY)
-        try:
-            temporary.touch(mode=0o600)
-            temporary.write_bytes(data)
-        except OSError:
-            temporary.unlink(missing_ok=True)
-            raise
-        temporary.replace(self._path / name)
+        with atomic_files.replacing(self._writable_path(name), is_only_writer=True) as new:
+            new.write(data)

@@ -26,6 +26,7 @@ import fsspec
 from fsspec.implementations.local import LocalFileSystem
 from fsspec.spec import AbstractBufferedFile
 from google.protobuf.message import DecodeError as WireError
+from holdfast._shared import atomic_files
 from holdfast.v1 import backup_pb2 as pb
 from holdfast_raft.platform import operating_system
 
@@ -196,12 +197,13 @@ class Folder:
             if not self._is_local:
                 self._fs.pipe_file(path, data)
                 return
-            Path(f"{path}.new").write_bytes(data)
-            for name in self._names():
-                _sync(f"{self._path}/{name}")
-            if self._has_lock:
-                Path(self._path, run_lock.NAME).unlink()  # fails if another process is deleting the backup
-            Path(f"{path}.new").replace(path)
+            with atomic_files.replacing(Path(path), mode=None, is_only_writer=True) as new:
+                new.write(data)
+                new.flush()
+                for name in self._names():
+                    _sync(f"{self._path}/{name}")
+                if self._has_lock:  # this fails if another process is deleting the backup
+                    Path(self._path, run_lock.NAME).unlink()
             for folder in (self._path, Path(self._path).parent) if os.name == "posix" else ():
                 _sync(folder)
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from holdfast._redaction import redact
+from holdfast._shared import atomic_files
 from prompt_toolkit import PromptSession
 from prompt_toolkit.history import History
 from prompt_toolkit.shortcuts import CompleteStyle
@@ -83,9 +84,8 @@ class FileHistory(History):
 
     def _rewrite(self, file: Path) -> None:
         kept = list(self.load_history_strings())
-        new = file.with_name(f"{file.name}.{os.getpid()}")
-        self._append(new, "".join(f"{line}\n" for line in reversed(kept)))
-        new.replace(file)
+        with atomic_files.replacing(file) as new:
+            new.writelines(f"{line}\n".encode() for line in reversed(kept))
 
     def _give_up(self, error: OSError) -> None:
         note(f"the history is not kept: {error}")

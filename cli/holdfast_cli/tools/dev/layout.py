@@ -24,6 +24,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from holdfast._shared import atomic_files
+
 from holdfast_cli.commands import CommandError
 from holdfast_cli.output import bytes_text, count_text
 
@@ -203,15 +205,12 @@ def write(folder: Path, shape: Shape) -> None:
 
 def _write_file(file: Path, text: str) -> None:
     """Writes a file only if it changes, so that a restart works on a full disk. Raises CommandError."""
-    new = file.with_name(file.name + ".new")
     try:
         if file.exists() and file.read_text(encoding="utf-8") == text:
             return
-        new.write_text(text, encoding="utf-8")
-        new.replace(file)
+        with atomic_files.replacing(file, mode=None, is_only_writer=True) as new:
+            new.write(text.encode())
     except OSError as error:
-        with suppress(OSError):
-            new.unlink(missing_ok=True)
         raise CommandError(f"cannot write {file}: {error.strerror}") from None
 
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from holdfast._shared.atomic_files import TEMPORARY
 from holdfast._shared.floor import LEVEL_MIN
 from holdfast_node.access.table import AccessTable
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node.access_sync import store_table, stored_table
 from holdfast_node.node.data_directory import NODE, DataDirectory, DirectoryRefusedError
-from holdfast_node.node.durable_files import TEMPORARY
 from holdfast_node.node.migration import store_floor
 
 

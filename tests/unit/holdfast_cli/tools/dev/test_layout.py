@@ -118,11 +118,10 @@ def test_a_later_start_only_writes_changed_files(tmp_path, monkeypatch):
     shape = Shape("c", 2, (), 8400, made=True)
     dev_layout.write(tmp_path, shape)
 
-    def no_room(file, *_, **__):
-        file.touch()
+    def no_room(*_):
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr("pathlib.Path.write_text", no_room)
+    monkeypatch.setattr("pathlib.Path.replace", no_room)
     dev_layout.write(tmp_path, shape)
     with pytest.raises(CommandError, match=r"cannot write .*cluster\.json: No space left"):
         dev_layout.write(tmp_path, shape._replace(base_port=9400))
