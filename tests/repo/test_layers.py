@@ -26,6 +26,7 @@ PURE = (
     "holdfast._shared.documents.writing",
     "holdfast._shared.documents.importing",
     "holdfast._shared.documents.intents",
+    "holdfast._shared.host_port",
     "holdfast._shared.hosts",
     "holdfast._shared.retry",
     "holdfast._shared.link.liveness",

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import holdfast
+from holdfast._shared import host_port
 
 if TYPE_CHECKING:
     from holdfast._connect import Connecting
@@ -51,7 +52,7 @@ class Broker:
     @property
     def address(self) -> str:
         """The host and port, formatted for messages."""
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return host_port.join(self.host, self.port)
 
 
 Destination = Database | Cluster | Broker

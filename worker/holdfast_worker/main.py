@@ -9,6 +9,8 @@ import os
 import signal
 from typing import Final
 
+from holdfast._shared import host_port
+
 from holdfast_worker import monitoring
 from holdfast_worker.config import ConfigError
 from holdfast_worker.worker import WorkerProcess
@@ -32,7 +34,8 @@ async def run_until_signal(worker: WorkerProcess, http: tuple[str, int] | None) 
             await monitoring.serve(worker, host, port, stack)
         except OSError as error:
             cause = str(error.strerror or error).rpartition(": ")[2]  # asyncio repeats the address
-            text = f"cannot serve health and metrics on {host}:{port}: {cause}; choose another --http"
+            address = host_port.join(host, port)
+            text = f"cannot serve health and metrics on {address}: {cause}; choose another --http"
             if http:
                 raise ConfigError(text) from None
             log.warning("worker.no_http problem=%r", text)

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Any, Final, NamedTuple
 
-from holdfast._shared import system
+from holdfast._shared import host_port, system
 from holdfast._shared.device_names import URI_START, USER_NAME, device_name_error, named_in
 from holdfast._shared.logged_keys import logged_device
 from holdfast._shared.network.revoked import Revoked, keys_of
@@ -198,7 +198,7 @@ def covers(hosts: Collection[str], address: str) -> bool:
 
 def host_of(address: str) -> str:
     """Returns the host of HOST:PORT in the form that certificates use."""
-    return address.rpartition(":")[0].strip("[]").rstrip(".").lower()
+    return host_port.host(address).rstrip(".").lower()
 
 
 def _ip_address(text: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 import re
 
+from holdfast._shared import host_port
 from holdfast._shared.hosts import peer_address as peer_address  # noqa: PLC0414 - the node imports it here
 
 from holdfast_node.config.errors import ConfigError
@@ -20,13 +21,14 @@ def split_address(key: str, address: str) -> tuple[str, int]:
         raise ConfigError(key, "contains a user or a password: write only HOST:PORT")
     if "://" in address:
         raise ConfigError(key, f"write HOST:PORT: {address.partition('://')[2].rstrip('/')}, not {address!r}")
-    host, colon, port = address.rpartition(":")
-    host = host.removeprefix("[").removesuffix("]")
-    if not colon or not host or not re.fullmatch("[0-9]{1,5}", port) or not 0 < int(port) < 65536:
+    host, port = host_port.split(address)
+    if not host or not re.fullmatch("[0-9]{1,5}", port) or not 0 < int(port) < 65536:
         raise ConfigError(key, f"{address!r} is not HOST:PORT with a port of 1..65535")
     if ":" in host and _ip(host) is not None:
-        if not address.startswith(f"[{host}]"):
-            raise ConfigError(key, f"{address!r}: write an IPv6 address in brackets, [{host}]:{port}")
+        if address != host_port.join(host, port):
+            raise ConfigError(
+                key, f"{address!r}: write an IPv6 address in brackets, {host_port.join(host, port)}"
+            )
     elif not _NAME.fullmatch(host):
         raise ConfigError(key, f"{address!r} is not HOST:PORT: {host!r} is not a host name or IP address")
     return host, int(port)
@@ -68,13 +70,13 @@ def is_wildcard(address: str) -> bool:
 
 def local_address(address: str) -> str:
     """Returns the address at which a process can connect to its own listen address."""
-    return f"127.0.0.1:{address.rpartition(':')[2]}" if is_wildcard(address) else address
+    return host_port.join("127.0.0.1", host_port.port(address)) if is_wildcard(address) else address
 
 
 def default_http_address(address: str) -> str:
     """Derives the HTTP address from a gRPC address, or raises ConfigError if that is invalid."""
-    _, port = split_address("address", address)
-    return f"{address.rpartition(':')[0]}:{port + HTTP_PORT_ABOVE}"
+    host, port = split_address("address", address)
+    return host_port.join(host, port + HTTP_PORT_ABOVE)
 
 
 def _ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:

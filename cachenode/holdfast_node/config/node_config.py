@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from holdfast._shared import host_port
 from holdfast.keys import DEFAULT_NAMESPACE, KEY_BYTES_MAX, NAMESPACE
 
 from holdfast_node.config.addresses import (
@@ -146,7 +147,7 @@ class Config:
         """The address at which others reach the HTTP port."""
         if not is_wildcard(self.http_address):
             return self.http_address
-        return f"{self.advertise.rpartition(':')[0]}:{self.http_address.rpartition(':')[2]}"
+        return host_port.with_port(self.advertise, host_port.port(self.http_address))
 
     @property
     def tls_mode(self) -> str:

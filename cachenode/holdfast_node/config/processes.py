@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from holdfast._shared import host_port
+
 from holdfast_node.config.addresses import check_grpc_address
 from holdfast_node.config.errors import ConfigError
 from holdfast_node.config.node_config import Config
@@ -31,8 +33,7 @@ def of_host(config: Config) -> list[Config]:
 
 def _extra_node_config(first: Config, offset: int) -> Config:
     def moved(address: str) -> str:
-        host, _, port = address.rpartition(":")
-        return f"{host}:{int(port) + offset}"
+        return host_port.with_port(address, host_port.port(address) + offset)
 
     name, audit = f"process-{offset + 1}", first.audit.file
     folder = first.data_dir / name

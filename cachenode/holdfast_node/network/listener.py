@@ -15,7 +15,7 @@ import socket
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from holdfast._shared import system
+from holdfast._shared import host_port, system
 from holdfast_raft.platform import operating_system
 from holdfast_raft.transport.tls import HANDSHAKE_BYTE
 
@@ -76,7 +76,7 @@ def bind(
     except OSError as error:
         for each in sockets:
             each.close()
-        where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        where = host_port.join(host, port)
         raise PortInUseError(
             f"cannot listen on {where} for {purpose}: {str(error.strerror).partition(' (')[0]}. Use a free"
             " port and an address of this machine, or 0.0.0.0 for all"

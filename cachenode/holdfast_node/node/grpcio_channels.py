@@ -23,6 +23,7 @@ from typing import Any, Final
 
 import grpc
 from grpc import ChannelConnectivity, StatusCode
+from holdfast._shared import host_port
 from holdfast._shared.network.api_token import Metadata
 from holdfast._shared.network.credentials import Credentials, Pem
 from holdfast._shared.network.direct import MESSAGE_BYTES_MAX
@@ -58,7 +59,7 @@ class GrpcioChannel:
         self, address: str, credentials: Credentials | None, lookups: Lookups, timeouts: Timeouts
     ) -> None:
         self.may_connect = True
-        self._host = address.rpartition(":")[0]
+        self._host = host_port.host(address)
         self._has_name = not _IP_ADDRESS.fullmatch(address)
         self._lookups = lookups
         self._fallback = lookups.fallback(self._host)  # the IP addresses that it uses in place of the name
@@ -193,8 +194,10 @@ def _open(
 ) -> grpc.aio.Channel:
     target, options = address, options_of(timeouts)
     if fallback:  # a target has addresses of one family, so those of IPv4 are mapped to IPv6
-        port = address.rpartition(":")[2]
-        target = "ipv6:" + ",".join(f"[{ip if ':' in ip else '::ffff:' + ip}]:{port}" for ip in fallback)
+        port = host_port.port(address)
+        target = "ipv6:" + ",".join(
+            host_port.join(ip if ":" in ip else f"::ffff:{ip}", port) for ip in fallback
+        )
     if credentials is not None and credentials.server_name:
         options["grpc.ssl_target_name_override"] = credentials.server_name
     elif fallback:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from holdfast._shared import host_port
 from holdfast._shared.text import count_text
 from holdfast.errors import Reason
 
@@ -170,7 +171,7 @@ def _capacity_refusal(content: Content) -> Refusal | None:
 def _fields_refusal(
     address: str, zone: str, labels: tuple[tuple[str, str], ...], weight: int
 ) -> Refusal | None:
-    host, _, port = address.rpartition(":")
+    host, port = host_port.split(address)
     if not host or not port.isascii() or not port.isdigit():
         return Refusal(Reason.INVALID, f"{address!r} is not HOST:PORT", "address")
     if weight > WEIGHT_MAX:

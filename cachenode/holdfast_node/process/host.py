@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
-from holdfast._shared import children
+from holdfast._shared import children, host_port
 
 from holdfast_node.config import Config, ConfigError, processes
 from holdfast_node.network.certificates import NodeCertificates
@@ -110,7 +110,7 @@ def shares_certificate(config: Config) -> bool:
 
 
 def _owning_shared_port(config: Config) -> contextlib.ExitStack:
-    address = f"{config.address.rpartition(':')[0]}:{config.shared_port}"
+    address = host_port.with_port(config.address, config.shared_port)
     try:
         return reserve_shared(address) if config.shared_port else contextlib.ExitStack()
     except PortInUseError as error:

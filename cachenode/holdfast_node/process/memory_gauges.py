@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from holdfast._shared import host_port
+
 from holdfast_node.config import Config
 from holdfast_node.monitoring import memory
 from holdfast_node.node.addresses import AddressBook
@@ -20,8 +22,8 @@ class MemoryGauges:
 
     def measure(self, least_bytes: int) -> memory.MemoryUsage | None:
         """Returns this process's memory use and limit, sharing free memory among the host's nodes."""
-        hosts = [node.address.rpartition(":")[0] for node in self._addresses.nodes()]
-        nodes = max(1, hosts.count(self._config.advertise.rpartition(":")[0]))
+        hosts = [host_port.host(node.address) for node in self._addresses.nodes()]
+        nodes = max(1, hosts.count(host_port.host(self._config.advertise)))
         return memory.own_limit(
             self._root, setting_bytes=self._config.memory_limit_bytes, nodes=nodes, least_bytes=least_bytes
         )

@@ -9,7 +9,7 @@ import random
 from collections.abc import Callable, Mapping
 from functools import partial
 
-from holdfast._shared import system
+from holdfast._shared import host_port, system
 from holdfast._shared.distribution import installed_version
 from holdfast._shared.floor import LEVEL_MIN
 from holdfast.shardmap import Shard as MapEntry
@@ -587,8 +587,8 @@ class NodeParts:
         self._server.open(main_handlers, device_handlers, partial(self._cache.stream, is_direct=True), site)
         self._server.share_while(lambda: bool(self._driver.groups) or bool(self._driver.peers.reached))
         if config.direct:
-            host, _, port = config.advertise.rpartition(":")
-            context.direct_address = f"{host}:{config.direct_port or port}"
+            host, port = host_port.split(config.advertise)
+            context.direct_address = host_port.join(host, config.direct_port or port)
         # Closed before the gRPC server, so that peers do not wait for the remaining calls.
         self._stack.push_async_callback(self._transport.close)
         self._is_open = True

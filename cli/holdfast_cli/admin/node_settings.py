@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 import click
+from holdfast._shared import host_port
 from holdfast._shared.hosts import is_named
 
 from holdfast_cli.admin import hosts
@@ -97,7 +98,7 @@ def add(
     You only need this if the node should have a zone, labels or a weight that its own configuration does not
     set. Register the node first, then install or start it. HOST:PORT is the address with which it will join.
     """
-    host, _, port = address.rpartition(":")
+    host, port = host_port.split(address)
     if not host or not port.isdecimal():
         raise click.BadParameter(f"{address!r} is not HOST:PORT", param_hint="HOST:PORT")
     if weight == 0:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 from holdfast._redaction import has_secret
+from holdfast._shared import host_port
 from holdfast._shared.distribution import install_command
 
 from holdfast_cli.commands import CommandError, Options, endpoints_option, note, run, subcommand
@@ -29,10 +30,10 @@ def register(root: click.Group) -> None:
 def _address(_ctx: click.Context, _parameter: click.Parameter, given: str | None) -> tuple[str, int] | None:
     if given is None:
         return None
-    host, _, port = given.rpartition(":")
+    host, port = host_port.split(given)
     if not (host and port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) < 1 << 16):
         raise click.BadParameter(f"{given!r} is not HOST:PORT")
-    return host.strip("[]"), int(port)
+    return host, int(port)
 
 
 @click.option(

@@ -8,6 +8,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from holdfast._shared import host_port
+
 from holdfast_cli.commands import CommandError
 
 CONFIG: Final = "node.toml"
@@ -26,7 +28,7 @@ class Host(NamedTuple):
 
     @property
     def address(self) -> str:
-        return f"[{self.name}]:{self.port}" if ":" in self.name else f"{self.name}:{self.port}"
+        return host_port.join(self.name, self.port)
 
     @property
     def stem(self) -> str:

@@ -15,6 +15,8 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final
 
+from holdfast._shared import host_port
+
 PEER_PORT_ABOVE: Final = 10_000
 """The default offset from a node's main port to its peer port."""
 HOSTS_MIN: Final = 3
@@ -32,7 +34,7 @@ Pick = Callable[[Sequence[int], Sequence[int]], int]
 
 def host_of(address: str) -> str:
     """Returns the normalized host of a HOST:PORT address."""
-    return address.rpartition(":")[0].strip("[]").lower().removesuffix(".")
+    return host_port.host(address).lower().removesuffix(".")
 
 
 def is_named(name: str, address: str) -> bool:
@@ -41,10 +43,10 @@ def is_named(name: str, address: str) -> bool:
     Case, a trailing dot and the spelling of an IPv6 address do not matter. An IPv6 address needs brackets
     only if it has a port.
     """
-    host, port = _spelled(host_of(address)), address.rpartition(":")[2]
+    host, port = _spelled(host_of(address)), host_port.split(address)[1]
     has_port = name.count(":") == 1 or "]:" in name
     if has_port:
-        return (_spelled(host_of(name)), name.rpartition(":")[2]) == (host, port)
+        return (_spelled(host_of(name)), host_port.split(name)[1]) == (host, port)
     return bool(host) and _spelled(host_of(f"{name}:")) == host
 
 
@@ -57,8 +59,7 @@ def _spelled(host: str) -> str:
 
 def peer_address(address: str, peer_port: int = 0) -> str:
     """Returns the peer address for a validated gRPC address. A `peer_port` of 0 selects the default."""
-    host, _, port = address.rpartition(":")
-    return f"{host}:{peer_port or int(port) + PEER_PORT_ABOVE}"
+    return host_port.with_port(address, peer_port or host_port.port(address) + PEER_PORT_ABOVE)
 
 
 def _first(_chosen: Sequence[int], candidates: Sequence[int]) -> int:

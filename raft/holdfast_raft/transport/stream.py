@@ -308,18 +308,25 @@ async def unresolved(host: str) -> Sequence[str]:
     return (host,)
 
 
+def _split(address: str) -> tuple[str, int]:
+    """Splits HOST:PORT or [IPV6]:PORT. The SDK has such a function too, but Raft does not import the SDK."""
+    host, _, port = address.rpartition(":")
+    return host.strip("[]"), int(port)
+
+
 async def locate(address: str, resolve: Resolver) -> list[str]:
     """Resolves HOST:PORT to IP addresses, shuffled so that a silent one does not spoil every attempt."""
-    ips = await resolve(address.rpartition(":")[0].strip("[]"))
+    host, _ = _split(address)
+    ips = await resolve(host)
     return random.sample(ips, len(ips))
 
 
 async def dial(address: str, ips: Sequence[str], lane: str, tls: PeerTls | None) -> PeerStream:
     """Connects to HOST:PORT, at the first of the host's IP addresses that accepts. Raises OSError."""
-    host, _, port = address.rpartition(":")
+    host, port = _split(address)
     try:
         _, stream = await asyncio.get_running_loop().create_connection(
-            lambda: PeerStream(lane, tls=tls, host=host.strip("[]").rstrip(".")), ips[0], int(port)
+            lambda: PeerStream(lane, tls=tls, host=host.rstrip(".")), ips[0], port
         )
     except OSError:
         if not ips[1:]:

@@ -9,7 +9,7 @@ import asyncio
 import math
 from typing import Any
 
-from holdfast._shared import system
+from holdfast._shared import host_port, system
 from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.protocol.shard_messages import map_message, replica_message
 from holdfast._shared.text import count_text, group_text
@@ -575,7 +575,7 @@ def check_majorities(state: PlacementState, request: pb.JoinClusterRequest, up: 
 def _check_reachable(state: PlacementState, request: pb.JoinClusterRequest) -> None:
     """Raises HoldfastError for a new node at a loopback address in a cluster of several hosts."""
     members = state.members().values()
-    hosts = sorted({node.address.rpartition(":")[0] for node in members if not is_loopback(node.address)})
+    hosts = sorted({host_port.host(node.address) for node in members if not is_loopback(node.address)})
     is_new = all(node.incarnation != request.incarnation for node in members)
     if is_new and len(hosts) > 1 and is_loopback(placement_convert.address_of(request)):
         raise messages.invalid(

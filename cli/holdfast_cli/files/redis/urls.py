@@ -8,6 +8,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, unquote_to_bytes
 
+from holdfast._shared import host_port
+
 from holdfast_cli.files.errors import FileError
 
 BEGINS: Final = re.compile(r"(?i)(?:(?:redis|valkey)(?:s|[+-]\w+)?|unix)://")
@@ -51,8 +53,7 @@ class Address:
         return replace(self, host=host, port=port, cluster_host=self.host)
 
     def __str__(self) -> str:
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return self.host if self.port is None else f"{host}:{self.port}"
+        return self.host if self.port is None else host_port.join(self.host, self.port)
 
 
 def parse(url: str, db: int | None) -> Address:

@@ -24,7 +24,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from holdfast._shared import atomic_files
+from holdfast._shared import atomic_files, host_port
 
 from holdfast_cli.commands import CommandError
 from holdfast_cli.output import bytes_text, count_text
@@ -265,7 +265,7 @@ def ports_in_use(shape: Shape) -> list[str]:
     for node in shape.node_ids():
         ports = (("gRPC", shape.address(node)), ("HTTP", shape.http(node)), ("peers", shape.peer(node)))
         for purpose, address in ports:
-            if _is_in_use(int(address.rpartition(":")[2])):
+            if _is_in_use(host_port.port(address)):
                 in_use.append(f"{address} ({purpose} of node {node})")
     return in_use
 

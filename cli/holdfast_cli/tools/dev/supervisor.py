@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from holdfast._admin.connection import Connection
-from holdfast._shared import children
+from holdfast._shared import children, host_port
 from holdfast._shared.network.settings import VARIABLES
 from holdfast.errors import HoldfastError
 from holdfast.v1.placement_pb2 import GetMapRequest
@@ -289,7 +289,7 @@ def _end_text(status: int | None) -> str:
 
 async def not_ready_reason(http: str, tls: ssl.SSLContext | None = None) -> str:
     """Probes a node's /readyz, and returns why it is not ready, or an empty string if it is."""
-    host, _, port = http.rpartition(":")
+    host, port = host_port.split(http)
     try:
         async with asyncio.timeout(PROBE_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host, int(port), ssl=tls)

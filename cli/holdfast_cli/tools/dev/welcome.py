@@ -8,6 +8,7 @@ import sysconfig
 from pathlib import Path
 
 import click
+from holdfast._shared import host_port
 
 from holdfast_cli.output import bytes_text, print_json_line
 from holdfast_cli.tools.dev import layout as dev_layout
@@ -46,7 +47,7 @@ def print_text(folder: Path, shape: Shape, secrets: dict[str, str | None]) -> No
     if is_local:
         _print_nodes(folder, shape)
     else:
-        port = shape.address(shape.first).rpartition(":")[2]
+        port = host_port.port(shape.address(shape.first))
         click.echo(f"  clients need only port {port}, which is open on all interfaces")
         click.echo("  if you reach it by another host name or port, use that in the addresses below")
         click.echo(f"  logs: {folder}/node-*/log")

@@ -24,6 +24,7 @@ from typing import Any, Final
 import holdfast
 import tomlkit
 from holdfast._admin.jobs import Jobs
+from holdfast._shared import host_port
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.network.settings import Tls
 from holdfast.errors import HoldfastError, UnauthenticatedError
@@ -78,7 +79,7 @@ async def tell_folder(folder: Path, shape: Shape) -> None:
 
 def folder_of(addresses: Iterable[str]) -> Path | None:
     """Returns the directory of this user's `holdfast dev` at one of these addresses, or None."""
-    for host, _, port in (address.rpartition(":") for address in addresses):
+    for host, port in map(host_port.split, addresses):
         if operating_system.NAME == "win32" or host not in {HOST, "localhost"}:
             continue
         with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as link:

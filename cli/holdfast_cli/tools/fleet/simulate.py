@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 import click
+from holdfast._shared import host_port
 
 from holdfast_cli.calls import open_admin
 from holdfast_cli.commands import (
@@ -168,7 +169,7 @@ def _check_broker(broker: tuple[str, int], devices: int) -> None:
     try:
         socket.create_connection(broker, timeout=5).close()
     except OSError as error:
-        raise CommandError(f"no broker answers at {broker[0]}:{broker[1]}: {error}") from None
+        raise CommandError(f"no broker answers at {host_port.join(*broker)}: {error}") from None
 
 
 def _line(stats: dict[str, int]) -> str:

@@ -12,6 +12,7 @@ import logging
 import random
 from typing import Any, Final, NamedTuple
 
+from holdfast._shared import host_port
 from holdfast._shared.link import dial_slots
 from holdfast._shared.network.channels import Channels
 from holdfast._shared.network.direct import EOF, DirectConnection
@@ -61,11 +62,11 @@ class DirectDialer:
 
     def target(self, address: str, hello: bytes, welcome: Any) -> DirectTarget | None:
         """Returns the target of the direct path for the stream to `address`, or None if it has none."""
-        host, _, port = welcome.direct_address.rpartition(":")
+        host, port = host_port.split(welcome.direct_address)
         if not (self._channels.may_go_direct and port.isdecimal()) or address.startswith("unix:"):
             return None
         greeting = self._channels.direct_opening(address), hello
-        return DirectTarget(host.strip("[]"), int(port), greeting, _identity(welcome))
+        return DirectTarget(host, int(port), greeting, _identity(welcome))
 
     def may_dial(self, target: DirectTarget, now: float) -> bool:
         """Returns whether the pause after the last attempt has ended, and if so records a new attempt."""
@@ -82,7 +83,7 @@ class DirectDialer:
         loop, connection = asyncio.get_running_loop(), DirectConnection()
         try:
             hosts = await self._channels.lookups.addresses(target.host)
-            async with dial_slots.slots_of(f"{target.host}:{target.port}"), asyncio.timeout(DIAL_S):
+            async with dial_slots.slots_of(host_port.join(target.host, target.port)), asyncio.timeout(DIAL_S):
                 for host in hosts:
                     with contextlib.suppress(*(() if host == hosts[-1] else (OSError,))):
                         await loop.create_connection(

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from holdfast._redaction import has_secret
+from holdfast._shared import host_port
 from holdfast._shared.network.api_token import ApiToken
 from holdfast._shared.network.credentials import CredentialFiles, Credentials, CredentialsError
 from holdfast._shared.network.settings import Tls, from_environment, token_from_environment
@@ -100,12 +101,13 @@ def _address(written: str, source: str) -> str:
     address = written.removesuffix("/")
     name_server = NAME_SERVER.match(address)
     address = address[name_server.end() :] if name_server else _SCHEME.sub("", address)
-    host, _, port = address.rpartition(":")
+    host, port = host_port.split(address)
     if not (host and _PORT.fullmatch(port) and int(port) < 1 << 16):
         missing = f"; with the default port it is {address}:7400" if _HOST.fullmatch(address) else ""
         raise invalid(source, f"{written!r} is not HOST:PORT{missing}")
-    if not _HOST.fullmatch(host):
-        brackets = f"; write [{host}]:{port}" if _BARE_IPV6.fullmatch(host) else ""
+    written_host = address.removesuffix(f":{port}")  # with its brackets, if it has any
+    if not _HOST.fullmatch(written_host):
+        brackets = f"; write {host_port.join(host, port)}" if _BARE_IPV6.fullmatch(written_host) else ""
         raise invalid(source, f"{written!r} is not HOST:PORT{brackets}")
-    address = f"{host}:{int(port)}"
+    address = host_port.join(host, int(port))
     return f"dns://{name_server['server']}/{address}" if name_server else address

@@ -23,6 +23,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from holdfast._process import fork_guard, fork_locks
+from holdfast._shared import host_port
 
 log = logging.getLogger("holdfast")
 
@@ -167,7 +168,7 @@ class Lookups:
         """
         with contextlib.suppress(OSError):  # includes TimeoutError
             async with asyncio.timeout(timeout_s):
-                await self.addresses(address.rpartition(":")[0])
+                await self.addresses(host_port.host(address))
 
     def fallback(self, host: str) -> tuple[str, ...]:
         """Returns the host's last known IP addresses while DNS is slow or failing, or else an empty tuple.
@@ -179,7 +180,7 @@ class Lookups:
 
     def prepare(self, addresses: Iterable[str]) -> None:
         """Resolves the new hosts among these HOST:PORT addresses in advance, in case DNS fails later."""
-        for host in {address.rpartition(":")[0] for address in addresses} - self._names.keys():
+        for host in {host_port.host(address) for address in addresses} - self._names.keys():
             self._refreshed(host)
 
     def _refreshed(self, host: str, server: str = "") -> _Name | None:

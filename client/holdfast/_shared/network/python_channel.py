@@ -32,6 +32,7 @@ from h2.errors import ErrorCodes
 from h2.exceptions import ProtocolError
 from h2.settings import SettingCodes
 
+from holdfast._shared import host_port
 from holdfast._shared.network import direct, failures
 from holdfast._shared.network.api_token import Metadata
 from holdfast._shared.network.credentials import Credentials
@@ -274,8 +275,8 @@ class _Connection(asyncio.Protocol):
     async def _dials(self, lookups: Lookups) -> list[Dial]:
         if self._address.startswith("unix:"):
             return [partial(self._loop.create_unix_connection, path=self._address.removeprefix("unix:"))]
-        host, _, port = self._address.rpartition(":")
-        host, tls = host.strip("[]"), self._credentials
+        host, port = host_port.split(self._address)
+        tls = self._credentials
         context, name = (tls.client_context, tls.server_name or host.rstrip(".")) if tls else (None, None)
         return [
             partial(self._loop.create_connection, host=ip, port=int(port), ssl=context, server_hostname=name)
@@ -301,7 +302,7 @@ class _Connection(asyncio.Protocol):
         if self._race.accepted is None or isinstance(self.cause, TimeoutError):
             return ""
         if self._credentials is None:
-            host = self._address.rpartition(":")[0].strip("[]")
+            host = host_port.host(self._address)
             return failures.NEEDS_TLS if await failures.speaks_tls(self._race.accepted, host) else ""
         if self.was_closed_after_handshake:
             return failures.explain_silent_close(self._credentials)
