@@ -14,6 +14,7 @@ from __future__ import annotations
 import codecs
 import gzip
 import io
+import json
 import re
 import select
 import zlib
@@ -33,14 +34,8 @@ _UNPACKED_PER_PACKED_MAX = 100
 _UNPACKED_BYTES_EXEMPT = 4 << 20
 
 _GZIP = b"\x1f\x8b"
-# UTF-32 first: its little-endian mark starts with that of UTF-16.
-_MARKS = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
+_MARKED = ("utf-8-sig", "utf-16", "utf-32")  # the codecs that read a byte-order mark
+# These only explain a refusal. Libraries that know file types take the CSV `BMW,1` for a picture.
 _NO_TEXT = (
     (b"PK\x03\x04", "a zip archive or a workbook (.xlsx, .ods): save the sheet as CSV UTF-8, or unpack it"),
     (b"\xd0\xcf\x11\xe0", "an old Excel workbook (.xls): save the sheet as CSV UTF-8"),
@@ -271,9 +266,9 @@ def _encoding_of(head: bytes, chosen: str) -> str:
             raise TextFileError(f"the file is {description}")
     if head.startswith(_GZIP):
         raise TextFileError("the file is compressed twice: unpack it once with gunzip")
-    marked = next((name for mark, name in _MARKS if head.startswith(mark)), None)
-    if marked is not None:
-        return marked
+    detected = json.detect_encoding(head)
+    if detected in _MARKED:
+        return detected
     if chosen in ("utf-16", "utf-32"):
         raise TextFileError(f"the file has no byte-order mark: give {chosen}-le or {chosen}-be")
     try:

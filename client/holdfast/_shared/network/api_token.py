@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 from pathlib import Path
@@ -52,8 +53,7 @@ def _read(file: Path) -> Metadata:
         raise error(
             Reason.INVALID, f"api_token: cannot read {name}: {exc.strerror}", field="api_token"
         ) from None
-    encoding = "utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig"
-    return _metadata(data.decode(encoding, errors="replace"), str(file))
+    return _metadata(data.decode(json.detect_encoding(data), errors="replace"), str(file))
 
 
 def _metadata(text: str, source: str, hint: str = "") -> Metadata:

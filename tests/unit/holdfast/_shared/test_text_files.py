@@ -23,6 +23,7 @@ TEXT = "name,place\nzoë,Łódź\n"
         TEXT.encode("utf-16"),
         codecs.BOM_UTF16_BE + TEXT.encode("utf-16-be"),
         TEXT.encode("utf-32"),
+        codecs.BOM_UTF32_BE + TEXT.encode("utf-32-be"),
         TEXT.replace("\n", "\r\n").encode(),
         TEXT.replace("\n", "\r").encode("utf-8-sig"),
         gzip.compress(TEXT.encode("utf-16")),
