@@ -2,6 +2,7 @@ package holdfast
 
 import (
 	"context"
+	"strings"
 
 	"google.golang.org/grpc/metadata"
 )
@@ -33,9 +34,9 @@ func (k *call) readMetadata(ctx context.Context) {
 		k.needsUnary = k.needsUnary || outgoing[name] != nil
 	}
 	if parents := outgoing["traceparent"]; k.trace.parent == "" && len(parents) > 0 && len(parents[0]) <= maxTraceBytes {
-		k.trace.parent = parents[0]
+		k.trace.parent = strings.TrimSpace(parents[0]) // HTTP/2 forbids spaces around a value.
 		if states := outgoing["tracestate"]; len(states) > 0 && len(states[0]) <= maxTraceBytes {
-			k.trace.state = states[0]
+			k.trace.state = strings.TrimSpace(states[0])
 		}
 	}
 }

@@ -51,7 +51,7 @@ func TestAMissHasSpansAndMetricsAndItsGetStaysOnTheStream(t *testing.T) {
 func TestForwardedMetadataKeepsItsTraceButNotItsIdempotencyKey(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
 		cluster.change(takingTraces)
-		client, ctx := cluster.connect(1), metadata.AppendToOutgoingContext(t.Context(), "traceparent", "given")
+		client, ctx := cluster.connect(1), metadata.AppendToOutgoingContext(t.Context(), "traceparent", " given ")
 		startPut(ctx, client, "a")
 		equal(t, "the frame's trace", string(cluster.next().frame().Traces[0].Traceparent), "given")
 		startPut(metadata.AppendToOutgoingContext(ctx, "idempotency-key", "order-17"), client, "b")

@@ -169,10 +169,12 @@ async def test_a_request_that_is_not_grpc_is_refused_and_cannot_stay_open(node, 
 
 @pytest.mark.parametrize("fields", [{"authorization": "Bearer "}, {"tenant": " a"}, {"user-agent": "app "}])
 @beside_another_caller
-async def test_metadata_may_start_or_end_with_a_space(node, fields):
-    """HTTP/2 forbids it, but earlier releases served it."""
+async def test_metadata_that_starts_or_ends_with_a_space_resets_only_its_call(node, fields):
+    """HTTP/2 forbids it (RFC 9113, section 8.2.1)."""
     client = await node.connect()
-    assert (await client.response(client.start(call_block(GET, fields), GET_SMALL))).status == 0
+    response = await client.response(client.start(call_block(GET, fields), GET_SMALL))
+    assert response.reset == h2.PROTOCOL_ERROR
+    await assert_served(client)
 
 
 # ---- messages ----

@@ -6,7 +6,6 @@ stream that has ended does nothing, because the library may know of an end befor
 
 from __future__ import annotations
 
-import ctypes
 import struct
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
@@ -29,7 +28,6 @@ _CONFIGURATION: Final = ngh2.Configuration(
 _STREAMS, _WINDOW, _HEADER_BYTES = 3, 4, 6  # settings, RFC 9113 section 6.5.2
 # Unread bytes of all streams count against this window. It must not run out while streams wait for a reader.
 _CONNECTION_WINDOW: Final = 1 << 30
-_NO_AUTO_WINDOW_UPDATE, _NO_SPACE_VALIDATION = 0x01, 0x40  # `opt_flags` in nghttp2_session.h
 _GOAWAY: Final = struct.Struct(">IBIII")  # length and type, flags, stream, last stream, error
 
 
@@ -46,23 +44,6 @@ class BrokenError(Exception):
     def __init__(self, why: str, farewell: bytes = b"") -> None:
         super().__init__(why)
         self.farewell = farewell
-
-
-def _allow_outer_spaces(connection: ngh2.Connection) -> None:
-    """Accepts header values that start or end with a space, as grpcio does: "Bearer " without a token.
-
-    ngh2 does not expose libnghttp2's option for this, so the flag is set in the session's memory. The
-    offsets are valid for the pinned version. With any other layout, such values are still rejected.
-    """
-    if ngh2.__version__ != "0.3.0" or ctypes.sizeof(ctypes.c_void_p) != 8:
-        return
-    role, config, session = (ctypes.c_uint64 * 3).from_address(id(connection) + 24)
-    if (role, config) != (id(connection.role), id(connection.config)):
-        return
-    user_data = ctypes.c_uint64.from_address(session + 2416)
-    options = ctypes.c_uint32.from_address(session + 2724)
-    if user_data.value == id(connection) and options.value == _NO_AUTO_WINDOW_UPDATE:
-        options.value |= _NO_SPACE_VALIDATION
 
 
 class Http2:
@@ -85,7 +66,6 @@ class Http2:
         """
         self._accept = accept
         self._h2: Any = ngh2.Connection(ngh2.Role.SERVER, _CONFIGURATION)
-        _allow_outer_spaces(self._h2)
         self._h2.initiate_connection(
             {_STREAMS: limits.STREAMS_MAX, _WINDOW: window_bytes, _HEADER_BYTES: limits.HEADER_BYTES_MAX}
         )
