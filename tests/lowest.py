@@ -31,7 +31,7 @@ USED_IN = {
     "click": [_CLI, "integration/test_cli.py::test_commands_that_use_the_system_work_on_windows"],
     "cryptography": [f"{_CLI}/certs", f"{_CLI}/backup", f"{_NODE}/access/test_authorizer_devices.py"],
     "django": [f"{_SDK}/django", f"{_SDK}/patterns/_transactions/test_django_db.py"],
-    "dnspython": [f"{_SDK}/_shared/network/test_lookups.py"],
+    "dnspython": [f"{_SDK}/_shared/network/test_channels.py"],
     "fsspec": [f"{_CLI}/backup"],
     "grpcio": [
         _REAL_NODE,

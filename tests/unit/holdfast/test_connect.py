@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import sys
 
 import holdfast
 import pytest
@@ -218,3 +219,11 @@ def test_a_closed_client_leaves_no_events_for_a_later_event_loop(caplog):
             loop.close()
 
     assert [line.getMessage() for line in caplog.records if "loop is closed" in str(line.exc_info)] == []
+
+
+def test_only_a_name_server_needs_the_extra_dns(monkeypatch):
+    monkeypatch.setitem(sys.modules, "dns", None)
+
+    assert parse_endpoints("dns:///a:1, b:2") == ("a:1", "b:2")
+    with pytest.raises(holdfast.HoldfastError, match=r"pip install 'holdfast-cache\[dns\]'"):
+        parse_endpoints("dns://127.0.0.1/a:1")

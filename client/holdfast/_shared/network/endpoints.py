@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Iterable
+from importlib.util import find_spec
 from typing import Final
 
 from holdfast._redaction import has_secret
 from holdfast._shared import host_port
+from holdfast._shared.distribution import install_command
 from holdfast._shared.network.api_token import ApiToken
 from holdfast._shared.network.credentials import CredentialFiles, Credentials, CredentialsError
 from holdfast._shared.network.settings import Tls, from_environment, token_from_environment
@@ -110,4 +112,8 @@ def _address(written: str, source: str) -> str:
         brackets = f"; write {host_port.join(host, port)}" if _BARE_IPV6.fullmatch(written_host) else ""
         raise invalid(source, f"{written!r} is not HOST:PORT{brackets}")
     address = host_port.join(host, int(port))
-    return f"dns://{name_server['server']}/{address}" if name_server else address
+    if name_server is None:
+        return address
+    if find_spec("dns") is None:
+        raise invalid(source, f"{written!r} needs the package dnspython: {install_command('dns')}")
+    return f"dns://{name_server['server']}/{address}"
