@@ -4,6 +4,7 @@ import { performance } from "node:perf_hooks";
 import { Invalidations } from "./caching/invalidations";
 import { HiddenMarkers } from "./caching/markers";
 import { Outages } from "./caching/outages";
+import type { Core } from "./core";
 import { DocumentReader } from "./documents";
 import { NearCache } from "./near/near-cache";
 import { Nodes } from "./network/nodes";
@@ -22,7 +23,7 @@ const TICK_MS = 10;
 /** While only watches and the calls of stubs are open. */
 const SLOW_TICK_MS = 100;
 
-export class Cluster {
+export class Cluster implements Core {
   readonly session: Session;
   readonly nodes: Nodes;
   readonly batches = new Batches(async (operation, options) => this.start(operation, options));
@@ -82,7 +83,6 @@ export class Cluster {
     this.near?.start();
   }
 
-  /** Carries out an operation. It may refuse by throwing. */
   submit<Value>(operation: Operation<Value>, options: SubmitOptions): Promise<Value> {
     this.batches.makeWayFor(operation);
     for (const key of operation.testedKeys ?? []) {
@@ -92,7 +92,6 @@ export class Cluster {
     return this.start(operation, options);
   }
 
-  /** The part of `submit` that lies behind the near cache. */
   send<Value>(operation: Operation<Value>, options: SubmitOptions): Promise<Value> {
     const result = this.telemetry.observeCall(operation.name, options, (traced) =>
       this.pipeline.submit(operation, traced),
@@ -101,7 +100,6 @@ export class Cluster {
     return result;
   }
 
-  /** Keeps the links up until the function that it returns is called, and for a caller also the process alive. */
   hold(onClose: () => void, isBackground = false): () => void {
     this.holders.add(onClose);
     if (isBackground) this.backgroundHolders++;

@@ -1,5 +1,5 @@
 // Deletes the keys with a prefix, page by page.
-import type { Cluster } from "./cluster";
+import type { Core } from "./core";
 import type { HoldfastError } from "./errors";
 import { deletePage } from "./operations/ranges";
 import { Pages, type SubmitOptions } from "./pipeline/call";
@@ -8,7 +8,7 @@ import { NO_BYTES } from "./wire/protobuf";
 
 const LOST_PAGES_MAX = 10;
 
-export async function deletePrefix(cluster: Cluster, prefix: Buffer, call: SubmitOptions): Promise<Deleted> {
+export async function deletePrefix(cluster: Core, prefix: Buffer, call: SubmitOptions): Promise<Deleted> {
   const deleted = { count: 0, isExact: true };
   const pages = new Pages();
   let start = NO_BYTES;

@@ -1,7 +1,7 @@
 // The watch of a key or a prefix, as callers see it.
 import * as check from "./arguments";
 import type { HiddenMarkers } from "./caching/markers";
-import type { Cluster } from "./cluster";
+import type { Core } from "./core";
 import { unprefixed } from "./errors";
 import type { WatchPrefixRequest } from "./generated/holdfast/v1/WatchPrefixRequest";
 import type { WatchPrefixResponse__Output as Response } from "./generated/holdfast/v1/WatchPrefixResponse";
@@ -41,7 +41,7 @@ export function prefixSubject(request: WatchPrefixRequest): Subject<Response> {
 }
 
 export async function* watchKeys(
-  cluster: Cluster,
+  cluster: Core,
   watched: unknown,
   options: unknown[],
   leaving: AbortSignal,

@@ -1,6 +1,6 @@
 // Follows a server stream through outages: when its call ends or its node is given up, another node resumes it.
 import { performance } from "node:perf_hooks";
-import type { Cluster } from "./cluster";
+import type { Core } from "./core";
 import { CLOSED, type Failure, refusal, toError } from "./errors";
 import type { Exchange } from "./network/exchange";
 import type { Link } from "./network/link";
@@ -54,7 +54,7 @@ export class Watch<Response> {
   private stalls = 0;
 
   constructor(
-    private readonly cluster: Cluster,
+    private readonly cluster: Core,
     private readonly subject: Subject<Response>,
     private readonly options: SubmitOptions,
     private readonly leaving?: AbortSignal,

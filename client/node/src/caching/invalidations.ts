@@ -1,6 +1,5 @@
 // Sends the invalidations of all caches of a client, and retries those that fail. Until then, their keys are bypassed.
 import { performance } from "node:perf_hooks";
-import type { Cluster } from "../cluster";
 import { deletePrefix } from "../delete-prefix";
 import { type HoldfastError, InvalidationPendingError, type Reason } from "../errors";
 import * as keys from "../operations/keys";
@@ -9,6 +8,7 @@ import { clearTimeout, pause, setTimeout } from "../timers";
 import type { CallOptions } from "../types";
 import { type Binary, toBuffer } from "../wire/protobuf";
 import { isMarker } from "./markers";
+import type { GuardedCore } from "./outages";
 
 /** Bounds the memory. Beyond it, a cache's whole prefix is invalidated instead. */
 const PENDING_KEYS_MAX = 100_000;
@@ -35,7 +35,7 @@ export class Invalidations {
   private exitDelay: NodeJS.Timeout | undefined;
   private firstAttempts = 0;
 
-  constructor(private readonly cluster: Cluster) {
+  constructor(private readonly cluster: GuardedCore) {
     const onEmpty = () => {
       if (!this.count) this.releaseProcess();
     };
@@ -163,7 +163,7 @@ class RetryQueue {
   private isRunning = false;
 
   constructor(
-    private readonly cluster: Cluster,
+    private readonly cluster: GuardedCore,
     private readonly send: (name: Binary) => Promise<unknown>,
     private readonly onEmpty: () => void,
   ) {}

@@ -2,7 +2,7 @@
 // calls for `outageTimeoutMs`. One that is only slow or throttled is not, because its load would move to the database.
 import { setMaxListeners } from "node:events";
 import { performance } from "node:perf_hooks";
-import type { Cluster } from "../cluster";
+import type { Core } from "../core";
 import { type HoldfastError, isOfRateLimit, refusal, toError } from "../errors";
 import * as keys from "../operations/keys";
 import { mayPass } from "../pipeline/attempts";
@@ -52,7 +52,7 @@ export class Outages {
   private throttledUntil = -Infinity;
   private startEndsAt: number | undefined;
 
-  constructor(private readonly cluster: Cluster) {}
+  constructor(private readonly cluster: Core) {}
 
   /** Whether the caller should go on without the cache. */
   isOutage(error: unknown): boolean {
@@ -174,4 +174,9 @@ export class Outages {
       return this.isOutage(error);
     }
   }
+}
+
+/** The core for those parts that also ask about outages. */
+export interface GuardedCore extends Core {
+  readonly outages: Outages;
 }

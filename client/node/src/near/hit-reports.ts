@@ -1,5 +1,5 @@
 // Reads some of the near cache's hits from the cluster, so that nodes do not evict popular keys as unused.
-import type { Cluster } from "../cluster";
+import type { GuardedCore } from "../caching/outages";
 import * as keys from "../operations/keys";
 import { pause } from "../timers";
 import type { Binary } from "../wire/protobuf";
@@ -25,7 +25,7 @@ export class HitReports {
   }
 
   /** Runs until the client is closed, and never rejects. */
-  async run(cluster: Cluster): Promise<void> {
+  async run(cluster: GuardedCore): Promise<void> {
     while (!cluster.isClosed) {
       await pause(ROUND_MS);
       const due = this.due.splice(0);

@@ -3,7 +3,7 @@
 // Invariant: each entry was read while the present watch of its prefix was in place, so that watch's proof covers it.
 import { LRUCache } from "lru-cache";
 import { awaitsValue } from "../caching/markers";
-import type { Cluster } from "../cluster";
+import type { GuardedCore } from "../caching/outages";
 import type { Failure } from "../errors";
 import type { Event__Output } from "../generated/holdfast/v1/Event";
 import { type Operation, type Read, type SubmitOptions, VIEW_NUMBERS, type View } from "../pipeline/call";
@@ -45,7 +45,7 @@ export class NearCache {
   private readonly reports = new HitReports();
 
   constructor(
-    private readonly cluster: Cluster,
+    private readonly cluster: GuardedCore,
     readonly settings: NearSettings,
   ) {
     this.watches = settings.prefixes.map((prefix) => new NearWatch(cluster, this, prefix));

@@ -1,12 +1,13 @@
 // Passes the changes of one prefix to the near cache, and knows until when they are proven to be complete.
-import type { Cluster } from "../cluster";
+import type { Core } from "../core";
+import type { Event__Output } from "../generated/holdfast/v1/Event";
 import type { WatchPrefixRequest } from "../generated/holdfast/v1/WatchPrefixRequest";
 import { prefixSubject } from "../key-watch";
+import type { NearSettings } from "../settings";
 import { pause } from "../timers";
 import { Watch } from "../watching";
 import { type Binary, toBuffer } from "../wire/protobuf";
 import { after, type Moment, msSince, NEVER, now } from "./moments";
-import type { NearCache } from "./near-cache";
 
 /** Allows for a node's clock that runs faster than ours by 0.1 %, the most that two slewing NTP daemons cause. */
 const PROVEN_SHARE = 0.999;
@@ -18,6 +19,13 @@ const USUAL_PROOF_AGE_MS = 750;
 const PAUSE_MS_MIN = 100;
 const PAUSE_MS_MAX = 5000;
 
+/** What a watch needs from the near cache. */
+interface WatchedCache {
+  readonly settings: NearSettings;
+  applyEvent(event: Event__Output): void;
+  forgetPrefix(prefix: Binary): void;
+}
+
 export class NearWatch {
   /** Whether every later change will arrive, so that the result of a read may be kept. */
   isInPlace = false;
@@ -26,8 +34,8 @@ export class NearWatch {
   private provenAt = NEVER;
 
   constructor(
-    private readonly cluster: Cluster,
-    private readonly cache: NearCache,
+    private readonly cluster: Core,
+    private readonly cache: WatchedCache,
     readonly prefix: Binary,
   ) {
     this.label = toBuffer(prefix).toString();

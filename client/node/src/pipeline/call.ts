@@ -7,7 +7,7 @@ import type { Result, TraceHeaders } from "../wire/frames";
 import type { Token } from "../wire/messages";
 import type { Binary } from "../wire/protobuf";
 import { Attempts } from "./attempts";
-import type { KeyQueue } from "./key-order";
+import { Fifo } from "./fifo";
 
 export type Level = "LINEARIZABLE" | "SESSION" | "BOUNDED" | "ANY";
 
@@ -208,3 +208,13 @@ export class Run {
 
 export const FRAME_OPERATIONS_MAX = 512;
 export const FRAME_BYTES_MAX = 2 ** 20;
+
+/** The calls of one key, which key-order.ts lets run in turn. */
+export class KeyQueue {
+  readonly waiting = new Fifo<Call>();
+  running = 0;
+  isReading = false;
+  isDue = false;
+
+  constructor(readonly key: Binary) {}
+}

@@ -4,19 +4,9 @@
 // until the calls before it have ended. All queues are in the order of the calls, so transactions cannot wait for each
 // other in a cycle.
 import type { Binary } from "../wire/protobuf";
-import { type Call, FRAME_BYTES_MAX, FRAME_OPERATIONS_MAX, Run, type RunKind } from "./call";
-import { Fifo } from "./fifo";
+import { type Call, FRAME_BYTES_MAX, FRAME_OPERATIONS_MAX, KeyQueue, Run, type RunKind } from "./call";
 
 const BUSY_KEY_CALLS = 64;
-
-export class KeyQueue {
-  readonly waiting = new Fifo<Call>();
-  running = 0;
-  isReading = false;
-  isDue = false;
-
-  constructor(readonly key: Binary) {}
-}
 
 function isRead({ operation }: Call): boolean {
   return operation.isRead;
