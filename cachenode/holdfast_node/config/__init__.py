@@ -4,7 +4,7 @@ An unknown key is an error that suggests the most similar key, so a typo never s
 are reported at once, each with its line number.
 
 - settings.py lists all keys with their types, defaults and limits.
-- sources.py has `load`, which reads the file (see toml_mistakes.py), the environment and the flags.
+- sources.py has `load`, which reads the file, the environment and the flags.
 - node_config.py has `from_mapping`, which validates them with names.py, values.py and addresses.py.
 - first_map.py lays out the shards of a new cluster.
 """

@@ -7,7 +7,6 @@ variables with such names.
 from __future__ import annotations
 
 import re
-import tomllib
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -15,12 +14,12 @@ from pathlib import Path
 from typing import Any, Self
 
 from holdfast._shared.text_files import TextFileError, read_text
+from holdfast._shared.toml_text import TomlError, parse_toml
 
 from holdfast_node.config.errors import ConfigError, ErrorCollector
 from holdfast_node.config.names import BY_VARIABLE, nearest, unknown_variable
 from holdfast_node.config.node_config import Config, from_mapping
 from holdfast_node.config.settings import ENVIRONMENT_PREFIX
-from holdfast_node.config.toml_mistakes import explain
 
 _HEADING = re.compile(r"\s*(\[\[?)\s*([\w.-]+)\s*\]")
 _KEY = re.compile(r"\s*([\w.-]+)\s*=")
@@ -94,17 +93,13 @@ class TomlFile:
         """Reads and parses the file, and raises ConfigError if it is unreadable or not valid TOML."""
         try:
             text = read_text(path)
-            return cls(path, tomllib.loads(text), _lines_of_keys(text))
+            return cls(path, parse_toml(text), _lines_of_keys(text))
         except OSError as error:
             raise ConfigError("", f"cannot read {path}: {error.strerror or error}") from None
-        except tomllib.TOMLDecodeError as error:
-            raise ConfigError("", f"{path} is not valid TOML: {explain(text, str(error))}") from None
+        except TomlError as error:
+            raise ConfigError("", f"{path} is not valid TOML: {error}") from None
         except TextFileError as error:
             raise ConfigError("", f"cannot read {path}: {error}") from None
-        except ValueError:
-            raise ConfigError("", f"cannot read {path}: a number has thousands of digits") from None
-        except RecursionError:
-            raise ConfigError("", f"cannot read {path}: its lists or tables are nested too deeply") from None
 
     def place_of(self, key: str) -> str:
         """Returns the file and line of a key such as nodes[0].address, or else of its table."""

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 import sys
-import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -17,6 +16,7 @@ import msgspec
 from holdfast._shared.documents import patches
 from holdfast._shared.jobs.tables import CONDITIONS_MAX, JOINS_MAX, ColumnName, Join, Settings
 from holdfast._shared.text_files import TextFileError, read_text
+from holdfast._shared.toml_text import TomlError, parse_toml
 from holdfast_worker import sql_names
 from holdfast_worker.follow import conditions
 
@@ -46,11 +46,9 @@ def read(file: Path) -> Settings:
     """Returns what a file states, or stdin if the file is `-`. Raises click.UsageError."""
     try:
         text = read_text(sys.stdin.buffer if str(file) == "-" else file, bytes_max=BYTES_MAX)
-        return _settings_of(msgspec.convert(tomllib.loads(text), _File))
-    except tomllib.TOMLDecodeError as error:
-        problem = f"not TOML: {error}"
-    except RecursionError:
-        problem = "it is nested too deeply"
+        return _settings_of(msgspec.convert(parse_toml(text), _File))
+    except TomlError as error:
+        raise click.UsageError(f"{patches.printable(str(file))}: not TOML: {error}") from None
     except msgspec.ValidationError as error:
         problem = f"{error}: {_NAMES}"
     except (TextFileError, ValueError) as error:

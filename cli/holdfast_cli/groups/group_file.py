@@ -9,7 +9,6 @@ from __future__ import annotations
 import difflib
 import re
 import sys
-import tomllib
 from collections.abc import Collection
 from pathlib import Path
 from typing import Any, Final
@@ -17,6 +16,7 @@ from typing import Any, Final
 import click
 from holdfast._shared.documents import patches
 from holdfast._shared.text_files import TextFileError, read_text
+from holdfast._shared.toml_text import TomlError, parse_toml
 from holdfast.errors import HoldfastError
 from holdfast.groups import Group
 
@@ -53,27 +53,16 @@ def read(file: Path) -> list[Group]:
     is_toml = file.suffix.lower() == ".toml"
     try:
         text = read_text(sys.stdin.buffer if str(file) == "-" else file, bytes_max=BYTES_MAX)
-        groups = _groups(_toml(text) if is_toml else _json(text))
+        groups = _groups(parse_toml(text, Number) if is_toml else _json(text))
     except (TextFileError, json_document.JsonError) as error:
         raise click.UsageError(f"{file}: {error}") from None
+    except TomlError as error:
+        raise click.UsageError(f"{patches.printable(str(file))}: not TOML: {error}") from None
     except _MistakeError as error:
         position = "" if is_toml or not error.place else f"{json_document.position_of(text, error.place)}: "
         raise click.UsageError(patches.printable(f"{file}: {position}{error}")) from None
     syntax_hints.warn_of_fields(each.values for each in groups)
     return groups
-
-
-def _toml(text: str) -> Any:
-    try:
-        return tomllib.loads(text, parse_float=Number)
-    except RecursionError:
-        raise _MistakeError((), f"it has more than {json_document.LEVELS_MAX} levels") from None
-    except tomllib.TOMLDecodeError as error:
-        place = re.search(r"at line (\d+)", str(error))
-        line = text.split("\n")[int(place[1]) - 1 if place else -1]
-        raise _MistakeError((), f"not TOML: {error}, in {line[:60]!r}") from None
-    except ValueError:
-        raise _MistakeError((), "a number has too many digits: put it in quotes") from None
 
 
 def _json(text: str) -> Any:

@@ -91,3 +91,8 @@ def span_text(ms: int) -> str:
         if ms and ms % length == 0:
             return f"{ms // length}{unit}"
     return f"{ms / 1000:.12g}s"
+
+
+def printable(text: str) -> str:
+    """Returns the text with its unprintable characters escaped."""
+    return text if text.isprintable() else "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)

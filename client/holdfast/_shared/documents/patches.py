@@ -15,6 +15,7 @@ from functools import cache
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
+from holdfast._shared.text import printable as printable  # noqa: PLC0414 - used as patches.printable
 from holdfast.errors import InvalidError, Reason
 
 BYTES_MAX: Final = 64 << 10
@@ -88,11 +89,6 @@ def pointer(path: Iterable[object]) -> str:
 def path_of(text: str) -> Path:
     """Converts a JSON Pointer to a path."""
     return tuple(name.replace("~1", "/").replace("~0", "~") for name in text.split("/")[1:])
-
-
-def printable(text: str) -> str:
-    """Returns the text with its unprintable characters escaped."""
-    return text if text.isprintable() else "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)
 
 
 def where(path: Iterable[object]) -> str:

@@ -69,8 +69,8 @@ def test_a_file_reads_the_same_however_it_was_saved(tmp_path, name, text, saved)
         (JSON, JSON, "groups:\n- name: fleet", "YAML is not read"),
         (TOML, TOML, "# nothing\n", "it has no groups"),
         (TOML, "1_400", "2027-01-06", "values/net/mtu is a date or time: put it in quotes"),
-        (TOML, 'name = "fleet"', 'name =\u00a0"fleet"', "line 3, column 7), in 'name =\\xa0"),
-        (TOML, "priority = -1", 'name = "south"', "in 'name = \"south\"'"),
+        (TOML, 'name = "fleet"', 'name =\u00a0"fleet"', "line 3, column 7: name =\\xa0"),
+        (TOML, "priority = -1", 'name = "south"', 'name = "south"\n  This key is set twice'),
     ],
     ids=lambda text: text[:20],
 )

@@ -23,6 +23,7 @@ from holdfast._shared.jobs.tables import Settings
 from holdfast._shared.text import text_of
 
 from holdfast_worker.connections import Unusable
+from holdfast_worker.django_columns import is_json_field
 from holdfast_worker.follow.catalog import Column, Index, Relation, Source, not_a_table, quoted
 from holdfast_worker.follow.dialect import PARAMETER, Dialect, Lapse, Query, Triggers
 from holdfast_worker.follow.sqlite import indexes, triggers, upgrade
@@ -269,7 +270,6 @@ def _parsed(stored: object) -> object:
 
 
 def _decoder_of(column: str, declared: str, creation: str) -> Callable[[Any], Any] | None:
-    """Django declares JSON as text with a CHECK."""
-    if declared == "JSON" or f"CHECK ((JSON_VALID({quoted(column)})" in creation:
+    if declared == "JSON" or is_json_field(column, creation):
         return _parsed
     return _boolean if declared in ("BOOL", "BOOLEAN") else None

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import sqlalchemy as sql
 
+from holdfast_worker.django_columns import is_json_field
 from holdfast_worker.write_behind.values.cells import Column
 
 # The bits of tgtype: 1 for each row, 2 before, 4 insert.
@@ -169,7 +170,7 @@ def _orm_kind(column: Column, definition: str, has_django: bool) -> str:
     """
     if column.type.lower() == "char(32)":  # Django and SQLAlchemy both store UUIDs this way
         return "hex uuid"
-    if f'(JSON_VALID("{column.name}") OR "{column.name}" IS NULL)' in definition:
+    if is_json_field(column.name, definition):
         return "django json"
     if " (\n\t" in definition and ", \n\t" in definition:  # as SQLAlchemy and Alembic lay it out
         return _KINDS_OF_SQLALCHEMY.get(column.type, "")

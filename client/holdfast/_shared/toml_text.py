@@ -1,4 +1,4 @@
-"""Explains why a TOML file cannot be parsed, with the line, the column and the likely cause.
+"""Parses TOML, and explains a mistake with the line, the column and the likely cause.
 
 The parser reports where it gave up. The cause is usually on the line where that statement begins: text
 without quotes, a Windows path in "...", quotes from a word processor, or the notation of another format.
@@ -8,6 +8,10 @@ from __future__ import annotations
 
 import re
 import tomllib
+from collections.abc import Callable
+from typing import Any
+
+from holdfast._shared.text import printable
 
 _PLACE = re.compile(r" \(at (?:line (\d+), column (\d+)|end of document)\)\Z")
 _STATEMENT = re.compile(r"\s*([\w.-]+|\"[^\"]*\"|'[^']*')\s*=\s*(.*?)\s*\Z")
@@ -21,6 +25,22 @@ _PARSED_CHARACTERS_MAX = 2_000_000
 _SHOWN_MAX = 60
 
 
+class TomlError(ValueError):
+    """Text that is not TOML. The message quotes the line, so it does not suit a file of passwords."""
+
+
+def parse_toml(text: str, parse_float: Callable[[str], Any] = float) -> dict[str, Any]:
+    """Returns the document, or raises TomlError."""
+    try:
+        return tomllib.loads(text, parse_float=parse_float)
+    except tomllib.TOMLDecodeError as error:
+        raise TomlError(explain(text, str(error))) from None
+    except ValueError:
+        raise TomlError("a number has thousands of digits") from None
+    except RecursionError:
+        raise TomlError("its lists or tables are nested too deeply") from None
+
+
 def explain(text: str, parser_message: str) -> str:
     """Turns the parser's message into two lines: the location with its text, and the cause."""
     lines = text.split("\n")
@@ -32,7 +52,7 @@ def explain(text: str, parser_message: str) -> str:
     where = f"line {begin}, column {column}" if column and begin == number else f"line {begin}"
     cause = _cause_in_file(text, reason) or _cause_in_line(line) or reason
     shown = line.strip() if len(line.strip()) <= _SHOWN_MAX else f"{line.strip()[:_SHOWN_MAX]}..."
-    return f"{where}: {shown}\n  {cause[0].upper()}{cause[1:]}"
+    return f"{where}: {printable(shown)}\n  {printable(cause[0].upper() + cause[1:])}"
 
 
 def _begin(lines: list[str], number: int) -> int:
@@ -54,11 +74,11 @@ def _cause_in_file(text: str, reason: str) -> str | None:
     """Returns a cause that spans lines (another file format, or a duplicate), or None."""
     for begin, name in _NOTATIONS:
         if text.lstrip().startswith(begin):
-            return f"the file looks like {name}. TOML has lines such as node = 1"
+            return f'the file looks like {name}. TOML has lines such as name = "text"'
     if match := _TWICE.match(reason):
         return (
             f"the table {match[1]} occurs twice: write all its keys below one heading"
-            " (lists have double brackets, such as [[nodes]])"
+            " (lists have double brackets, such as [[nodes]] or [[groups]])"
         )
     return "this key is set twice" if "overwrite" in reason else None
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import tomllib
 
 import pytest
-from holdfast_node.config.toml_mistakes import explain
+from holdfast._shared.toml_text import explain
 
 
 @pytest.mark.parametrize(
