@@ -24,6 +24,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from holdfast._shared import atomic_files, host_port
+
 from holdfast_cli.commands import CommandError
 from holdfast_cli.output import bytes_text, count_text
 
@@ -203,15 +205,12 @@ def write(folder: Path, shape: Shape) -> None:
 
 def _write_file(file: Path, text: str) -> None:
     """Writes a file only if it changes, so that a restart works on a full disk. Raises CommandError."""
-    new = file.with_name(file.name + ".new")
     try:
         if file.exists() and file.read_text(encoding="utf-8") == text:
             return
-        new.write_text(text, encoding="utf-8")
-        new.replace(file)
+        with atomic_files.replacing(file, mode=None, is_only_writer=True) as new:
+            new.write(text.encode())
     except OSError as error:
-        with suppress(OSError):
-            new.unlink(missing_ok=True)
         raise CommandError(f"cannot write {file}: {error.strerror}") from None
 
 
@@ -266,7 +265,7 @@ def ports_in_use(shape: Shape) -> list[str]:
     for node in shape.node_ids():
         ports = (("gRPC", shape.address(node)), ("HTTP", shape.http(node)), ("peers", shape.peer(node)))
         for purpose, address in ports:
-            if _is_in_use(int(address.rpartition(":")[2])):
+            if _is_in_use(host_port.port(address)):
                 in_use.append(f"{address} ({purpose} of node {node})")
     return in_use
 
