@@ -155,6 +155,14 @@ def test_a_withheld_default_is_counted_and_listed_with_its_reason(fleet):
     assert 'withheld (group oslo: "CET")' in fleet.text("device show full")
 
 
+def test_a_default_that_has_not_arrived_is_pending_and_not_withheld(fleet):
+    """No worker runs, so nothing rewrites the member."""
+    fleet.client.devices.update("lamp", {"a": 1}, labels={"site": "oslo"})
+    fleet.apply([OSLO], "--canary 100%")
+
+    assert 'pending (group oslo: "CET")' in fleet.text("device show lamp")
+
+
 def test_the_sdk_names_what_is_wrong(fleet):
     with pytest.raises(holdfast.InvalidError, match="select"):
         fleet.client.groups.apply([Group("all", {"a": 1})])

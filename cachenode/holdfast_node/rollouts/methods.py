@@ -200,7 +200,7 @@ def _check_step(record: Record, request: pb.RolloutsStepRequest | DeviceStep) ->
 def _check_is_standing(plan: pb.RolloutPlan, rules: DeviceRules, namespace: str) -> None:
     """In a namespace that follows a table, only the defaults of groups can be rolled out."""
     if rules.table is not None and not plan.standing:
-        owned = "the settings of its devices, except for the defaults of standing rollouts"
+        owned = "the settings of its devices, except for the defaults of groups (`holdfast group apply`)"
         raise rules.table.refusal(owned, namespace)
 
 

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 from holdfast._shared.documents import patches
+from holdfast._shared.documents.fitting import WITHHELD
+from holdfast._shared.text import printable
 
 from holdfast_cli.commands import note
 from holdfast_cli.output import Fields, print_table, time_text
@@ -29,7 +31,7 @@ _EXPLANATIONS = {
 def cut(text: str, chars_max: int = CELL_CHARS_MAX) -> str:
     if len(text) > chars_max:
         text = text[:chars_max] + "..."
-    return patches.printable(text)
+    return printable(text)
 
 
 def cell(value: Any) -> str:
@@ -39,7 +41,7 @@ def cell(value: Any) -> str:
 
 
 def labels(device: Device) -> str:
-    return patches.printable(",".join(f"{name}={value}" for name, value in device.labels.items()))
+    return printable(",".join(f"{name}={value}" for name, value in device.labels.items()))
 
 
 def _unconfirmed(device: Device) -> dict[str, list[patches.Path]]:
@@ -92,9 +94,7 @@ def connection_lines(device: Device) -> list[str]:
     lines = [state]
     if connection.rejection:
         title = "last request rejected" if connection.rejected else "an earlier request was rejected"
-        lines.append(
-            f"{title}: {time_text(connection.rejection_ms or 0)}, {patches.printable(connection.rejection)}"
-        )
+        lines.append(f"{title}: {time_text(connection.rejection_ms or 0)}, {printable(connection.rejection)}")
     return lines
 
 
@@ -145,15 +145,22 @@ def _sources(device: Device) -> dict[str, Fields]:
     return sources
 
 
+def _why_missing(problem: str) -> str:
+    """Says in a word why a device lacks one of its groups' defaults."""
+    if not problem:
+        return "covered"
+    return "withheld" if problem.startswith(WITHHELD) else "pending"
+
+
 def _source_text(source: Fields) -> str:
     kind = source["source"]
     text = " ".join(filter(None, (kind, source.get(kind))))
     if kind == "none":
-        text = "withheld" if "problem" in source else "covered"
+        text = _why_missing(source.get("problem", ""))
     default = source.get("default")
     if default:
         text += f" (group {default['group']}: {cell(default['value'])})"
-    return patches.printable(text)
+    return printable(text)
 
 
 def problems(device: Device) -> dict[str, str]:
@@ -167,7 +174,7 @@ def problem_lines(device: Device) -> list[str]:
     for pointer, problem in problems(device).items():
         paths.setdefault((device.defaults[pointer].group, problem), []).append(pointer[1:])
     return [
-        patches.printable(f"{cut(', '.join(names))} of group {group}: {problem}")
+        printable(f"{cut(', '.join(names))} of group {group}: {problem}")
         for (group, problem), names in paths.items()
     ]
 
@@ -195,7 +202,7 @@ def print_device(device: Device) -> None:
         click.echo(line)
     click.echo("revisions: " + ", ".join(f"{name} {getattr(device, name).revision}" for name in SECTIONS))
     if device.refused_row:
-        click.echo(f"row refused: {patches.printable(device.refused_row)} (it keeps its earlier settings)")
+        click.echo(f"row refused: {printable(device.refused_row)} (it keeps its earlier settings)")
     for kind, paths in _unconfirmed(device).items():
         click.echo(f"{kind}: {', '.join(map(patches.where, paths))} ({_EXPLANATIONS[kind]})")
     desired = patches.fields(device.desired)
