@@ -18,6 +18,7 @@ from holdfast._shared.documents.marks import Mark
 from holdfast._shared.documents.patches import Path
 from holdfast._shared.documents.settings import Composition, Settings
 from holdfast._shared.rollouts import Outcome
+from holdfast._shared.text import printable
 
 from holdfast_node.rollouts.candidates import check_fit
 from holdfast_node.rollouts.change import Change
@@ -240,7 +241,7 @@ class Member:
             return Confirmations(self.document.record).objection(path, present)
         if value is None or not patches.agrees(value, patches.at(self.document.values("reported"), path)):
             return ""
-        said = patches.printable(patches.dumps(value)[:SHOWN_CHARS_MAX])
+        said = printable(patches.dumps(value)[:SHOWN_CHARS_MAX])
         return f"it reports {said} for {patches.where(path)}, which was deleted: set a value"
 
     def _changed_ms(self, path: Path) -> int:

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 from google.protobuf import json_format
-from holdfast._shared.documents import conditions, patches
+from holdfast._shared.documents import conditions
 from holdfast._shared.documents.selection import Selection
 from holdfast._shared.documents.store import Store
 from holdfast._shared.job_keys import DEFINITIONS, LEASES, PARTS, STATES, STATUSES, WORKERS
@@ -38,6 +38,7 @@ from holdfast._shared.rollouts import (
     state_of,
     verdicts_of,
 )
+from holdfast._shared.text import printable
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import rollouts_pb2 as pb
@@ -163,7 +164,7 @@ class Record:
         return problem and f"the change is not taken back yet, so devices can still fetch it: {problem}"
 
     def _problem_of_stage(self) -> str:
-        problem = patches.printable(str(self.saved.get("problem", "")))
+        problem = printable(str(self.saved.get("problem", "")))
         return problem and problem + waits.since_and_for_whom(self.message())
 
     def set_devices(self, counts: Counter[str], by_rank: Counter[int]) -> None:
@@ -201,7 +202,7 @@ def _job_problem(entry: Entry, workers: Sequence[Worker]) -> str:
     if entry.job.paused:
         return f"its job is paused: run `holdfast job resume {entry.job.path}`"
     if entry.latest and entry.latest.problem:
-        return patches.printable(entry.latest.problem)
+        return printable(entry.latest.problem)
     if entry.holder:
         return ""
     why = why_unheld(entry.job, workers)
@@ -209,7 +210,7 @@ def _job_problem(entry: Entry, workers: Sequence[Worker]) -> str:
         return ""
     if workers:  # `why` names them, and the namespace's administrator may lack the permission to see them
         return f"no worker can run it: `holdfast job show {entry.job.path}` says why"
-    return patches.printable(why)
+    return printable(why)
 
 
 def new_record(request: pb.RolloutsStartRequest, now_ms: int, home: int = 0) -> Record:

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from holdfast._shared.documents import patches
-from holdfast._shared.text import count_text, span_text, time_text
+from holdfast._shared.text import count_text, printable, span_text, time_text
 from holdfast.v1 import rollouts_pb2 as pb
 
 NAME_CHARS_MAX: Final = 80
@@ -39,7 +38,7 @@ def since_and_for_whom(rollout: pb.Rollout) -> str:
     text = f". Stage {rollout.stage} has waited since {time_text(rollout.waits_since_ms)}"
     if not rollout.awaited:
         return text
-    names = ", ".join(patches.printable(name[:NAME_CHARS_MAX]) for name in rollout.awaited)
+    names = ", ".join(printable(name[:NAME_CHARS_MAX]) for name in rollout.awaited)
     return f"{text} for devices such as {names}"
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import base64
 from typing import Any
 
-from holdfast._shared.documents import history, patches
+from holdfast._shared.documents import history
 from holdfast._shared.documents.document import SECTIONS
+from holdfast._shared.text import printable
 from holdfast.devices import Device
 
 from holdfast_cli.output import Fields
@@ -25,7 +26,7 @@ def made_by(row: Fields) -> str:
     causes = [f"{kind} {row[kind]}" for kind in ("group", "rollout") if row.get(kind)]
     if row.get("taken_back"):
         causes.append("taken back")
-    details = patches.printable(f"({', '.join(causes)})") if causes else ""
+    details = printable(f"({', '.join(causes)})") if causes else ""
     return " ".join(filter(None, (row.get("author"), details)))
 
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from holdfast._shared.device_names import device_name_error
 from holdfast._shared.documents import patches
+from holdfast._shared.text import printable
 from holdfast.errors import ConditionFailedError, InvalidError, PermissionDeniedError
 
 from holdfast_cli.calls import call_admin, sendable
@@ -453,7 +454,7 @@ def history(options: Options, device: str, section: str | None, limit: int, name
     rows = [row for row in changes.rows(device, kept, current) if section in (None, row["section"])]
     columns: Columns[Fields] = {
         "REVISION": "revision", "TIME": ("time_ms", time_text), "USER": changes.made_by,
-        "FIELD": lambda row: row["section"] + patches.printable(row["path"]),
+        "FIELD": lambda row: row["section"] + printable(row["path"]),
         "FROM": lambda row: showing.cell(row["previous"]) if "previous" in row else "?",
         "TO": lambda row: showing.cell(row["value"]),
     }  # fmt: skip
@@ -482,7 +483,7 @@ def delete(options: Options, device: str, if_revision: int | None, wait: bool, n
     _existing(existed, device, namespace)
     if wait:
         call_cluster(options, namespace, None, lambda client: wait_until_stored(client, device, 0))
-    command = f"holdfast device retire {shlex.quote(patches.printable(device))} --missing-ok -n {namespace}"
+    command = f"holdfast device retire {shlex.quote(printable(device))} --missing-ok -n {namespace}"
     advice = f"it returns if it syncs again. To lock it out, run `{command}`"
     print_result(options, {"device": device, "deleted": True}, f"device {device!r} is deleted", advice)
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 from holdfast._shared.documents import patches
+from holdfast._shared.text import printable
 from holdfast.errors import HoldfastError, Reason
 
 from holdfast_cli.commands import (
@@ -126,7 +127,7 @@ def _columns_of(selection: Fields) -> list[tuple[str, Callable[[Device], str]]]:
 
     paths = dict.fromkeys(path for each in selection["where"] for path in condition_of(each).paths)
     columns: list[tuple[str, Callable[[Device], str]]] = [
-        ("DEVICE", lambda device: patches.printable(device.name)),
+        ("DEVICE", lambda device: printable(device.name)),
         ("HEARD", lambda device: time_text(device.heard_ms or 0)),
         ("DIFFERS", showing.differences),
         ("LABELS", lambda device: showing.cut(showing.labels(device))),
@@ -178,7 +179,7 @@ def _count(
         print_json(document)
     elif by:
         rows = [(count, *(showing.cell(each) or "(missing)" for each in values)) for values, count in groups]
-        print_table(("DEVICES", *map(patches.printable, by)), rows)
+        print_table(("DEVICES", *map(printable, by)), rows)
     else:
         print_json(total)
     if total < counts.total:
@@ -255,4 +256,4 @@ def _print_change(options: Options, change: FleetChange) -> None:
         lines.append(("deleted",))
     lines += [(path, patches.dumps(value)) for path, value in change.fields.items()]
     for line in lines:
-        click.echo("\t".join(map(patches.printable, (change.device, *line))))
+        click.echo("\t".join(map(printable, (change.device, *line))))

@@ -22,6 +22,7 @@ from holdfast._shared.documents import patches
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.retry import is_transient
 from holdfast._shared.row_errors import RowError
+from holdfast._shared.text import printable
 from holdfast.client import Client
 from holdfast.errors import HoldfastError, PermissionDeniedError
 from holdfast.types import Outcome
@@ -445,8 +446,8 @@ def _mistake_lines(mistakes: list[tuple[str, str]]) -> list[str]:
 
 def _preview(request: pb.DevicesImportRequest) -> list[object]:
     document = request.document
-    texts = [patches.printable(each.json) for each in (document.desired, document.reported, document.labels)]
-    return [patches.printable(request.device), document.version or 1, *map(_shortened, texts)]
+    texts = [printable(each.json) for each in (document.desired, document.reported, document.labels)]
+    return [printable(request.device), document.version or 1, *map(_shortened, texts)]
 
 
 def _shortened(text: str) -> str:

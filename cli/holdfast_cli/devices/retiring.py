@@ -19,9 +19,9 @@ from typing import Final
 from holdfast._admin.clients import admin_of
 from holdfast._admin.jobs import Jobs
 from holdfast._shared.device_names import revocation_key
-from holdfast._shared.documents.patches import printable
 from holdfast._shared.jobs import tables
 from holdfast._shared.jobs.records import Job
+from holdfast._shared.text import printable
 from holdfast.client import Client
 from holdfast.devices import Device
 from holdfast.errors import HoldfastError

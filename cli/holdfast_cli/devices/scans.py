@@ -6,7 +6,7 @@ import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from holdfast._shared.documents.patches import printable
+from holdfast._shared.text import printable
 
 from holdfast_cli.commands import note
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 from holdfast._shared.documents import patches
+from holdfast._shared.text import printable
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.commands import note
@@ -65,7 +66,7 @@ def quoted(path: patches.Path) -> str:
     text = patches.pointer(path)
     if not text.startswith(("/-", "//")):
         text = text[1:]
-    return shlex.quote(patches.printable(text))
+    return shlex.quote(printable(text))
 
 
 # ---- fields ----
@@ -270,7 +271,7 @@ async def check_new_device(devices: Devices, name: str) -> None:
     if other is not None:
         raise click.UsageError(
             f"there is no device {name!r}, and a name is not a pattern or list: name one device, such as"
-            f" {shlex.quote(patches.printable(other))}, or change many with `rollout start`."
+            f" {shlex.quote(printable(other))}, or change many with `rollout start`."
             f" {_LITERAL}"
         )
     if is_like_several(name):

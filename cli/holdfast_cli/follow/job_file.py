@@ -13,8 +13,8 @@ from typing import Any, Final
 
 import click
 import msgspec
-from holdfast._shared.documents import patches
 from holdfast._shared.jobs.tables import CONDITIONS_MAX, JOINS_MAX, ColumnName, Join, Settings
+from holdfast._shared.text import printable
 from holdfast._shared.text_files import TextFileError, read_text
 from holdfast._shared.toml_text import TomlError, parse_toml
 from holdfast_worker import sql_names
@@ -48,12 +48,12 @@ def read(file: Path) -> Settings:
         text = read_text(sys.stdin.buffer if str(file) == "-" else file, bytes_max=BYTES_MAX)
         return _settings_of(msgspec.convert(parse_toml(text), _File))
     except TomlError as error:
-        raise click.UsageError(f"{patches.printable(str(file))}: not TOML: {error}") from None
+        raise click.UsageError(f"{printable(str(file))}: not TOML: {error}") from None
     except msgspec.ValidationError as error:
         problem = f"{error}: {_NAMES}"
     except (TextFileError, ValueError) as error:
         problem = str(error)
-    raise click.UsageError(patches.printable(f"{file}: {problem}"))
+    raise click.UsageError(printable(f"{file}: {problem}"))
 
 
 def _settings_of(file: _File) -> Settings:

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import click
 from holdfast._shared.documents import patches
+from holdfast._shared.text import printable
 from holdfast._shared.text_files import TextFileError, read_text
 from holdfast._shared.toml_text import TomlError, parse_toml
 from holdfast.errors import HoldfastError
@@ -57,12 +58,12 @@ def read(file: Path) -> list[Group]:
     except (TextFileError, json_document.JsonError) as error:
         raise click.UsageError(f"{file}: {error}") from None
     except TomlError as error:
-        raise click.UsageError(f"{patches.printable(str(file))}: not TOML: {error}") from None
+        raise click.UsageError(f"{printable(str(file))}: not TOML: {error}") from None
     except _MistakeError as error:
         position = ""
         if error.location and not is_toml:
             position = f"{json_document.position_of(text, error.location)}: "
-        raise click.UsageError(patches.printable(f"{file}: {position}{error}")) from None
+        raise click.UsageError(printable(f"{file}: {position}{error}")) from None
     syntax_hints.warn_of_fields(each.values for each in groups)
     return groups
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 from holdfast._shared.documents import patches
+from holdfast._shared.text import printable
 
 from holdfast_cli.commands import Options, note
 from holdfast_cli.devices.showing import CELL_CHARS_MAX, cell, cut
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 _COLUMNS: Columns[Group] = {
     "NAME": "name",
     "PRIORITY": "priority",
-    "SELECTION": lambda group: patches.printable(_selection_text(group) or "--all"),
+    "SELECTION": lambda group: printable(_selection_text(group) or "--all"),
     "CANDIDATES": lambda group: [_candidate_name(each) for each in group.candidates],
     "VALUES": lambda group: cell(group.values),
 }
@@ -119,7 +120,7 @@ def print_differences(differences: Sequence[Difference], unchanged: int) -> None
     """Prints each group's fields with + for a new one, ~ for a changed one, and - for a removed one."""
     for difference in differences:
         for line in (_title(difference), *(f"    {each}" for each in _changes(difference))):
-            click.echo(patches.printable(line))
+            click.echo(printable(line))
     counts = {
         "new": sum(each.before is None and each.after is not None for each in differences),
         "changed": sum(each.before is not None and each.after is not None for each in differences),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Literal
 
 import click
-from holdfast._shared.documents.patches import printable
+from holdfast._shared.text import printable
 from holdfast.errors import InvalidError
 from holdfast.keys import NAMESPACE
 

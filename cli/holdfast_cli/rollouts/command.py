@@ -175,7 +175,7 @@ def _patch(
     type=click.Choice([*dict.fromkeys([*VERDICTS, *(each.value for each in Outcome)])]),
     metavar="VERDICT",
     multiple=True,
-    help="List the devices that are now good, bad, unknown, waiting or overridden. May be repeated.",
+    help="List the devices that are now good, bad, unknown, silent, waiting or overridden. May be repeated.",
 )
 @_wait
 @in_namespace

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from holdfast._shared.documents import patches
 from holdfast._shared.rollouts import BAD, ENDS, UNKNOWN
-from holdfast._shared.text import span_text
+from holdfast._shared.text import printable, span_text
 
 from holdfast_cli.commands import Options
 from holdfast_cli.output import Columns, Fields, count_text, one_line, print_json, print_rows, time_text
@@ -21,9 +21,9 @@ if TYPE_CHECKING:
 STANDS = "already counts for every sync. Other reads show it once a worker has rewritten the members"
 _FLAGS = ("heard_again", "mute_firmware", "standing")
 _DEVICE_COLUMNS: Columns[RolloutDevice] = {
-    "DEVICE": ("device", patches.printable),
+    "DEVICE": ("device", printable),
     "VERDICT": "verdict",
-    "WHY": lambda each: patches.printable(_why_text(each)),
+    "WHY": lambda each: printable(_why_text(each)),
 }
 
 

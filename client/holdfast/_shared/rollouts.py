@@ -78,7 +78,7 @@ class Outcome(StrEnum):
 
 
 class Vacancy(StrEnum):
-    """The outcomes that only workers ask for: a device holds a place in a stage, but not the change."""
+    """The outcomes that only workers ask for: a device holds a slot in a stage, but not the change."""
 
     VACANT = "vacant"
     SPENT = "spent"

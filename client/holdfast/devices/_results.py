@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, Self, cast
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.section import Stamp
 from holdfast._shared.protocol.argument_types import text, wrong_type
+from holdfast._shared.text import printable
 
 
 class Section(dict[str, Any]):
@@ -401,7 +402,7 @@ class Doubt:
             "similar": f"with a similar value that counts as different, such as {example}",
         }[self.kind]
         devices = "device" if self.count == 1 else "devices"
-        return patches.printable(f"{self.about}: {self.count} {devices} {outcome}")
+        return printable(f"{self.about}: {self.count} {devices} {outcome}")
 
 
 @dataclass(frozen=True)

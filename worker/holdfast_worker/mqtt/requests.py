@@ -13,7 +13,7 @@ import zlib
 from collections import deque
 from typing import Final, NamedTuple
 
-from holdfast._shared.documents import patches
+from holdfast._shared.text import printable
 
 from holdfast_worker.mqtt import shadows
 from holdfast_worker.mqtt.actions import Actions
@@ -100,7 +100,7 @@ class Requests:
             return ""
         address, rejection = self._last_rejected
         body, cause = rejection.body, rejection.cause
-        last = patches.printable(f"{address.action} of {address.device[:80]}: {body['code']} {cause[:160]}")
+        last = printable(f"{address.action} of {address.device[:80]}: {body['code']} {cause[:160]}")
         return f"{self._rejected} of {self._run.items} requests rejected, last {last}"
 
     def receive(self, message: Message) -> None:

@@ -9,6 +9,7 @@ from typing import Any, Final
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.patches import Json
 from holdfast._shared.row_errors import RowError
+from holdfast._shared.text import printable
 
 MORE: Final = "more"
 """The field in our exports that is true for all devices but the last, which reveals truncation."""
@@ -66,7 +67,7 @@ class Entry:
 
 def shown(value: object) -> str:
     """Formats a value for a message, truncated to 80 characters."""
-    text = patches.printable(patches.dumps(value))
+    text = printable(patches.dumps(value))
     return text[:80] + "..." * (len(text) > 80)
 
 
@@ -76,5 +77,5 @@ def object_at(parent: Json, name: str) -> Json:
     if value is None:
         return {}
     if type(value) is not dict:
-        raise RowError(f"{patches.printable(name)} must be a JSON object", f"not {shown(value)}")
+        raise RowError(f"{printable(name)} must be a JSON object", f"not {shown(value)}")
     return value

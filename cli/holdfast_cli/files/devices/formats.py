@@ -17,6 +17,7 @@ from holdfast._shared.documents.columns import labels_of
 from holdfast._shared.documents.exporting import INHERITANCE
 from holdfast._shared.documents.patches import Json
 from holdfast._shared.row_errors import RowError
+from holdfast._shared.text import printable
 from holdfast.groups import Group
 
 from holdfast_cli.files.devices import names, times
@@ -164,7 +165,7 @@ class Formats:
     def _leave_out(self, value: Json, known: Iterable[str]) -> None:
         for name in sorted(value.keys() - known):
             if name not in (MORE, PARTIAL, INHERITANCE) and _holds_something(value[name]):
-                self._warn(f"left out: {patches.printable(name[:60])}")
+                self._warn(f"left out: {printable(name[:60])}")
 
     # ---- AWS ----
 

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.columns import SECTIONS, field_of, path_of, split_kind
 from holdfast._shared.documents.exporting import INHERITANCE
+from holdfast._shared.text import printable
 
 from holdfast_cli.files.columns import plain
 from holdfast_cli.files.devices import cells, names
@@ -77,7 +78,7 @@ def option(title: str, target: str = "") -> str:
     It has no equals sign, because messages mask what follows password=.
     """
     target = target or "labels" + patches.pointer([title])
-    return patches.printable(shlex.join(["--column", title, target]))
+    return printable(shlex.join(["--column", title, target]))
 
 
 def is_header(row: Sequence[str], options: TableOptions) -> bool:

@@ -12,6 +12,7 @@ from typing import BinaryIO, Final, NamedTuple
 
 from holdfast._shared.documents import patches
 from holdfast._shared.row_errors import RowError
+from holdfast._shared.text import printable
 from holdfast._shared.text_files import TextFileError, TextLines, undecoded
 
 from holdfast_cli.files import json_rows, layout
@@ -71,7 +72,7 @@ class Sources:
         for given in self._paths:
             is_folder, file = given != STDIN and Path(given).is_dir(), ""
             for file, is_nested in self._files_in(given) if is_folder else [(given, False)]:
-                self.place = shown_file = "standard input" if file == STDIN else patches.printable(file)
+                self.place = shown_file = "standard input" if file == STDIN else printable(file)
                 try:
                     with nullcontext(sys.stdin.buffer) if file == STDIN else Path(file).open("rb") as opened:
                         yield from self._read(opened, _ShadowName(file, is_nested, self._warn))
@@ -79,7 +80,7 @@ class Sources:
                     self.place, self._has_read_all = shown_file, False
                     yield Mistake(getattr(error, "strerror", None) or str(error))
             if not file:
-                self.place = patches.printable(given)
+                self.place = printable(given)
                 yield Mistake(f"the folder has no file that ends with {_ENDINGS_TEXT}")
         if self._formats.lacks_last_page:
             yield Mistake(LACKS_LAST_PAGE)
@@ -103,7 +104,7 @@ class Sources:
     def _files_in(self, folder: str, *, is_nested: bool = False) -> Iterator[tuple[str, bool]]:
         for name in sorted(os.listdir(folder)):  # noqa: PTH208 - a Path for each of 100,000 files takes 30 MB
             path = Path(folder, name)
-            self.place = patches.printable(str(path))
+            self.place = printable(str(path))
             if name.startswith("."):
                 self._warn("left out: hidden files")
             elif path.is_dir() and not path.is_symlink():

@@ -14,6 +14,7 @@ from holdfast._shared.documents.columns import labels_of, put
 from holdfast._shared.documents.document import SECTIONS
 from holdfast._shared.documents.exporting import INHERITANCE
 from holdfast._shared.row_errors import RowError
+from holdfast._shared.text import printable
 
 from holdfast_cli.files import layout, tables
 from holdfast_cli.files.devices import cells, headers, names
@@ -31,7 +32,7 @@ def find_header(block: Sequence[str], options: TableOptions) -> tuple[tables.Dia
         first = next(line.strip(BLANKS) for line in block if line.strip(BLANKS))
         raise FileError(
             f"it begins with {shown(first[:40])}, and is neither JSON nor a table with a column called"
-            f" {patches.printable(options.device_column or 'device')} and others. Use --device-column"
+            f" {printable(options.device_column or 'device')} and others. Use --device-column"
             " NAME for the column that names the devices, or add a line of column names"
         )
     return header

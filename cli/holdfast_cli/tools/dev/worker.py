@@ -43,9 +43,7 @@ CONFIG_FILE: Final = "worker.toml"
 LOG_FILE: Final = "worker.log"
 TOKEN_FILE: Final = "worker.token"  # noqa: S105 - the name of a file
 POLL_S: Final = 0.5
-_HEADER: Final = (
-    "# The destinations of jobs. Changes take effect immediately. See docs/guide/workers.md\n"
-)
+_HEADER: Final = "# The destinations of jobs. Changes take effect immediately. See docs/guide/workers.md\n"
 BRIDGE_JOB: Final = "dev-mqtt"
 """The name of the bridge job.
 

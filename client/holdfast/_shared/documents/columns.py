@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from holdfast._shared.documents import patches
 from holdfast._shared.row_errors import RowError
+from holdfast._shared.text import printable
 from holdfast.errors import InvalidError
 
 SECTIONS: Final = {
@@ -76,7 +77,7 @@ def labels_of(tags: patches.Json) -> patches.Json:
     for path, value in patches.fields(tags).items():
         name = "/".join(path)
         if name in labels:
-            raise RowError(f"two values would become the label {patches.printable(patches.dumps(name[:80]))}")
+            raise RowError(f"two values would become the label {printable(patches.dumps(name[:80]))}")
         labels[name] = value if value is None or type(value) is str else patches.dumps(value)
     return labels
 

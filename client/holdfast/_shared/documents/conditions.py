@@ -17,6 +17,7 @@ from typing import Any, Final
 from holdfast._shared.documents import connections, patches
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.protocol.argument_types import text as checked_text
+from holdfast._shared.text import printable
 from holdfast.errors import HoldfastError
 from holdfast.v1.devices_pb2 import DeviceDoubt
 
@@ -72,8 +73,8 @@ def path_of(text: str, field: str) -> patches.Path:
     elif path[0] not in ROOTS or len(path) < 2 or (not is_quoted and _OTHER_SYNTAX.search(text)):
         raise invalid(
             field,
-            f"{patches.printable(text[:80]) or 'the path'} must be desired, reported, labels or delta, and"
-            f" then the names of one field after slashes, such as {patches.printable(_guess(text[:80]))}."
+            f"{printable(text[:80]) or 'the path'} must be desired, reported, labels or delta, and"
+            f" then the names of one field after slashes, such as {printable(_guess(text[:80]))}."
             " If a name has a dot or another sign, put the path in double quotes",
         )
     return path
@@ -111,7 +112,7 @@ def _json(text: str, field: str) -> Any:
         return patches.parsed(f'{{"value":{text}}}', field)["value"]
     except ValueError, RecursionError, HoldfastError:
         advice = f". {_ALONE}" if field == "where" else ""
-        raise invalid(field, f"{patches.printable(text[:80])} is not one JSON value{advice}") from None
+        raise invalid(field, f"{printable(text[:80])} is not one JSON value{advice}") from None
 
 
 def _natural(text: str) -> tuple[Any, ...]:
@@ -305,7 +306,7 @@ def condition_of(text: str) -> Condition | Comparison:
     if not _is_like_path(operand):
         return Condition(text, path, sign, operand)
     if not operand.startswith(_PATH_STARTS):
-        raise _refusal(text, f"seems to mean the field {patches.printable(_guess(operand[:80]))}. {_AS_TEXT}")
+        raise _refusal(text, f"seems to mean the field {printable(_guess(operand[:80]))}. {_AS_TEXT}")
     if not _BARE_PATH.fullmatch(operand):
         raise _refusal(text, f"needs one path or one value after the operator. {_AS_TEXT}. {_ALONE}")
     if _OTHER_SYNTAX.search(operand):

@@ -14,6 +14,7 @@ from holdfast._shared.documents import copied_reports, marks, patches
 from holdfast._shared.documents.marks import Holder, Mark
 from holdfast._shared.documents.patches import Path
 from holdfast._shared.documents.section import Section
+from holdfast._shared.text import printable
 from holdfast.v1.device_record_pb2 import DeviceRecord
 
 SHOWN_CHARS_MAX: Final = 200
@@ -53,7 +54,7 @@ class Confirmations:
             return ""
         said = "nothing"
         if actual is not None:
-            said = patches.printable(patches.dumps(actual)[:SHOWN_CHARS_MAX])
+            said = printable(patches.dumps(actual)[:SHOWN_CHARS_MAX])
         if wanted is None:
             return f"it reports {said} for {name}, which was deleted: set a value"
         return f"it reports {said} for {name}"

@@ -15,7 +15,7 @@ from functools import cache
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
-from holdfast._shared.text import printable as printable  # noqa: PLC0414 - used as patches.printable
+from holdfast._shared.text import printable
 from holdfast.errors import InvalidError, Reason
 
 BYTES_MAX: Final = 64 << 10

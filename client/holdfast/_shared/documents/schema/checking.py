@@ -18,6 +18,7 @@ from holdfast._shared.documents import patches
 from holdfast._shared.documents.schema.cost import STEPS_MAX, Survey, steps_for
 from holdfast._shared.documents.schema.keywords import Location, check_keywords, draft_of
 from holdfast._shared.protocol.argument_types import invalid
+from holdfast._shared.text import printable
 from holdfast.errors import HoldfastError, Reason
 from holdfast.errors import error as error_of
 
@@ -314,10 +315,10 @@ def _explained(section: str, value: Any, error: Any, suffix: str = "") -> Except
     path = _path_of(first, section, value)
     alike = [first, *(each for each in others[:2] if each.instance_path == first.instance_path)]
     messages = dict.fromkeys(getattr(each, "message", str(each)) for each in alike)
-    text = patches.printable(", or ".join(messages)).partition(". Adjust configuration")[0]
+    text = printable(", or ".join(messages)).partition(". Adjust configuration")[0]
     unexpected = getattr(getattr(first, "kind", None), "unexpected", None)
     if unexpected:
-        text = patches.printable(f"{text.partition(' (')[0]} ({unexpected[0]!r} was unexpected)")
+        text = printable(f"{text.partition(' (')[0]} ({unexpected[0]!r} was unexpected)")
     if text.startswith("Unknown format"):
         text += " for this draft: write one such as date-time, email, hostname, ipv4 or uri, or a pattern"
     if len(text) > 170:
