@@ -26,7 +26,6 @@ EXCEPTIONS = {
     "holdfast_cli.files.json_rows": "json has one type for all errors",
     "holdfast_cli.files.tables": "csv has one type for all errors",
     "holdfast_cli.files.errors": "json has one type for all errors",
-    "holdfast_cli.groups.group_file": "tomllib names the line only in words",
     "holdfast.patterns._outages.callers": "Python replaces StopIteration with a plain RuntimeError",
     "holdfast_cli.commands": "it only avoids printing a field twice",
     "holdfast_node.rpc.cache.unary": "it only renames a field in the message",
