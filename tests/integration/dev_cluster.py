@@ -17,11 +17,13 @@ CLI = [sys.executable, "-m", "holdfast_cli"]
 START_WITHIN_S = 60
 STOP_WITHIN_S = 30
 HTTP_ABOVE = 100
+DEVICES_ABOVE = 300
 
 
 def free_base_port(nodes: int = 3) -> int:
-    """A --base-port with reserved ports for gRPC and HTTP of each node."""
-    return layout.free_base_port(above + node for above in (0, HTTP_ABOVE) for node in range(nodes))
+    """A --base-port with reserved ports for gRPC, HTTP and devices of each node."""
+    offsets = (0, HTTP_ABOVE, DEVICES_ABOVE)
+    return layout.free_base_port(above + node for above in offsets for node in range(nodes))
 
 
 class Dev:

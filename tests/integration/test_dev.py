@@ -18,7 +18,7 @@ from holdfast_cli.tools.dev.layout import BROKER_OFFSET
 
 from deploy import entrypoint
 from tests.developing_guide import write_project
-from tests.integration.dev_cluster import CLI, HTTP_ABOVE, START_WITHIN_S, dev, free_base_port
+from tests.integration.dev_cluster import CLI, DEVICES_ABOVE, HTTP_ABOVE, START_WITHIN_S, dev, free_base_port
 from tests.integration.other_systems import imitation
 from tests.integration.process_cluster import eventually
 
@@ -57,7 +57,7 @@ def test_a_cluster_keeps_its_data_over_a_restart(tmp_path):
 
 def test_a_healthy_service_runs_tests_with_the_reset_of_the_guide(tmp_path, monkeypatch):
     """The image's health check then follows the state of the only node."""
-    base = layout.free_base_port((0, 1, HTTP_ABOVE))
+    base = layout.free_base_port((0, 1, HTTP_ABOVE, DEVICES_ABOVE))
     port, data, project = base + 1, tmp_path / "data", tmp_path / "project"
     write_project(project, "empty_namespaces")
     assert "not ready" in health_error(port)
@@ -213,7 +213,7 @@ def test_one_command_connects_a_table(kind, tmp_path, monkeypatch):
 @pytest.mark.skipif(mosquitto.PROGRAM is None, reason=mosquitto.MISSING)
 def test_simulated_devices_speak_mqtt_and_the_bridge_rests_without_its_broker(tmp_path):
     """They end with their settings: also those that hang, and with names that a topic cannot have."""
-    data, base = tmp_path / "a folder", layout.free_base_port((0, HTTP_ABOVE, BROKER_OFFSET))
+    data, base = tmp_path / "a folder", layout.free_base_port((0, HTTP_ABOVE, DEVICES_ABOVE, BROKER_OFFSET))
     line = "simulate-devices --devices 40 --prefix a/b+ --changes 20 --bad mode=eco --duration 2s"
     with dev(data, base, "--nodes", "1", "--mqtt") as cluster:
         url = cluster.said("can connect to").split()[-1]

@@ -80,8 +80,8 @@ def register(root: click.Group) -> None:
 )  # fmt: skip
 @click.option(
     "--base-port", type=click.IntRange(1, 55_000),
-    help="Node i (counting from 0) listens on this port + i for clients, + 100 + i for HTTP and + 10000 + i"
-    " for the other nodes. Default: 7400, or free ports with COMMAND.",
+    help="Node i (counting from 0) listens on this port + i for clients, + 100 + i for HTTP, + 300 + i for"
+    " devices and + 10000 + i for the other nodes. Default: 7400, or free ports with COMMAND.",
 )  # fmt: skip
 @click.option(
     "--all-interfaces", is_flag=True,

@@ -32,6 +32,7 @@ from holdfast_cli.output import bytes_text, count_text
 HOST = "127.0.0.1"
 ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - only with --all-interfaces
 HTTP_OFFSET = 100
+DEVICE_OFFSET = 300
 PEER_OFFSET = 10_000  # as in holdfast_node.config
 BROKER_OFFSET = 483
 """The broker's offset from the base port.
@@ -85,6 +86,10 @@ class Shape(NamedTuple):
     def http(self, node: int) -> str:
         """Returns the address at which a node serves /metrics, /healthz and /readyz."""
         return f"{HOST}:{self.base_port + HTTP_OFFSET + node - 1}"
+
+    def device_port(self, node: int) -> int:
+        """Returns the port on which a node serves only devices."""
+        return self.base_port + DEVICE_OFFSET + node - 1
 
     def peer(self, node: int) -> str:
         """Returns the address at which a node listens for the other nodes."""
@@ -230,6 +235,7 @@ def config_text(shape: Shape, node: int, data: Path) -> str:
         f"cluster_id = {_quoted(shape.cluster_id)}",
         f"node = {node}",
         f"data_dir = {_quoted(str(data.absolute()))}",
+        f"device_port = {shape.device_port(node)}",
     ]
     if shape.listen != HOST:
         lines += [f"address = {_quoted(shape.address(node).replace(HOST, shape.listen))}", "insecure = true"]
@@ -263,7 +269,12 @@ def ports_in_use(shape: Shape) -> list[str]:
     """Returns the cluster's addresses on which another process listens, each with its purpose."""
     in_use = []
     for node in shape.node_ids():
-        ports = (("gRPC", shape.address(node)), ("HTTP", shape.http(node)), ("peers", shape.peer(node)))
+        ports = (
+            ("gRPC", shape.address(node)),
+            ("HTTP", shape.http(node)),
+            ("devices", f"{HOST}:{shape.device_port(node)}"),
+            ("peers", shape.peer(node)),
+        )
         for purpose, address in ports:
             if _is_in_use(host_port.port(address)):
                 in_use.append(f"{address} ({purpose} of node {node})")

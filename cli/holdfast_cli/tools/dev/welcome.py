@@ -35,7 +35,7 @@ def _print_nodes(folder: Path, shape: Shape) -> None:
         log = dev_layout.node_home(folder, node) / "log"
         click.echo(
             f"  node {node}  gRPC {shape.address(node)}  HTTP {scheme}://{shape.http(node)}/metrics"
-            f"  log {log}"
+            f"  device port {shape.device_port(node)}  log {log}"
         )
 
 

@@ -78,6 +78,7 @@ def test_nodes_accept_the_written_configuration(tmp_path):
 
     assert [config.address for config in configs] == [shape.address(n) for n in shape.node_ids()]
     assert [config.http_address for config in configs] == [shape.http(n) for n in shape.node_ids()]
+    assert [config.device_port for config in configs] == [8700, 8701, 8702]
     for config in configs:
         assert tuple(s.range.start for s in first_map(config).shards) == (b"", *shape.splits)
 
