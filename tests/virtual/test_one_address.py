@@ -296,6 +296,18 @@ async def test_a_round_trip_of_600_ms_costs_no_connection(cluster):
     assert not [line for line in cluster.world.log if "lost node" in line]
 
 
+@with_cluster(1)
+async def test_a_distant_cluster_welcomes_a_client_at_the_first_attempt(cluster):
+    """A mirror connects with a new client each time, so it learns nothing from an attempt that fails."""
+    await cluster.create("fleet", replicas=1, eviction="EVICTION_NOEVICT")
+    for source, target in between([CLIENTS], cluster.numbers):
+        cluster.links(source, target).change(delay_s=0.6)
+
+    async with await holdfast.connect(cluster.nodes[1].address, namespace="fleet") as client:
+        assert await client.devices.get("lamp") is None
+        await client.devices.update("lamp", {"on": True})
+
+
 @pytest.mark.parametrize("is_put", [True, False], ids=["put", "get"])
 @with_cluster()
 async def test_a_large_value_passes_a_slow_link(cluster, is_put):

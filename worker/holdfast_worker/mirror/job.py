@@ -35,7 +35,6 @@ Like a heartbeat, a check costs a log entry in each shard of the mirror.
 STATS_S: Final = 5.0
 """How long a queue's stats may still show a copy after it has finished."""
 RETRY_S: Final = 0.25
-CONNECT_S: Final = 3.0
 RENEW_S: Final = 1.0
 RENEWALS: Final = 6
 """The number of lease renewals within the time after which the source would refuse writes."""
@@ -297,7 +296,7 @@ class _Job:
         """
         try:
             namespace = self._mirror.namespace
-            async with self._destination.connect(namespace=namespace, timeout_s=CONNECT_S) as client:
+            async with self._destination.connect(namespace=namespace) as client:
                 ours = await self._mirror.describe()
                 if ours is None or ours.mirror.role not in _PROMOTED:  # the failback has begun
                     return ""

@@ -169,12 +169,15 @@ class Link(ABC):
     async def _connect(self, rpc: BytesStream) -> Any:
         """Connects and returns the node's first message. Raises TimeoutError."""
         self.is_connecting = True
-        self.liveness.expect_answer(self._loop.time())
+        began_at = self._loop.time()
+        self.liveness.expect_answer(began_at)
         # The write waits for the connection, which a node with a suspended process does not complete.
         await within_running_time(self.connect_s * self.liveness.slack, rpc.write(self._hello))
         self.is_connecting, self._accepted_at = False, self._loop.time()
         self.liveness.start_round_trip(self._accepted_at)
-        return await within_running_time(self.welcome_s, rpc.read())
+        # The welcome takes a round trip, and connecting has taken at least one.
+        distant_s = min(2 * (self._accepted_at - began_at), WELCOME_S)
+        return await within_running_time(max(self.welcome_s, distant_s), rpc.read())
 
     def _check_welcome(self) -> None:
         if not self.was_welcomed:
