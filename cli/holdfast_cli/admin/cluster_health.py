@@ -54,6 +54,7 @@ def health(ctx: click.Context, options: Options) -> None:
     The exit code is 1 if a node is down, or if:
       - a shard or the placement group has no leader with a quorum
       - a disk is full, hangs or is lost
+      - an unfinished restore or stale permissions keep clients out
       - a clock is wrong
       - a replica has stopped, lags or differs from the others
       - a second cluster has the same name
@@ -70,9 +71,9 @@ def health(ctx: click.Context, options: Options) -> None:
     own = sorted(find_problems(overview), key=rank_of)
     has_placement = placement_serves(own)
     problems = [_problem_fields(problem, has_placement=has_placement) for problem in own]
-    problems += [finding for finding in further if finding["severity"] == CRITICAL]
-    warnings = [finding for finding in further if finding["severity"] != CRITICAL]
     calls_fail = availability is not None and availability.calls_fail
+    problems += [finding for finding in further if _is_problem(finding, calls_fail=calls_fail)]
+    warnings = [finding for finding in further if not _is_problem(finding, calls_fail=calls_fail)]
     if availability and (problems or calls_fail) and not options.is_json:
         click.echo(" ".join([availability.summary, *availability.details]))
     warn(options, *overview.warnings)
@@ -96,6 +97,11 @@ def health(ctx: click.Context, options: Options) -> None:
         _print([finding for finding in warnings if finding["kind"] != "insecure"], are_problems=False)
     if problems:
         ctx.exit(EXIT_ERROR)
+
+
+def _is_problem(finding: Fields, *, calls_fail: bool) -> bool:
+    """Returns whether a node's finding makes the command fail. A restore is reported as `access`."""
+    return bool(finding["severity"] == CRITICAL or (calls_fail and finding["kind"] == "access"))
 
 
 async def _examine(admin: Connection) -> tuple[Overview, GetStatusResponse | HoldfastError]:

@@ -109,16 +109,31 @@ def test_a_node_with_a_full_disk_is_not_plainly_up():
     assert (check.exit_code, "no space" in check.stderr) == (1, True)
 
 
-class ClosedByRestore(ScriptedAdmin, ClusterServicer):
+class WithWarning(ScriptedAdmin, ClusterServicer):
+    def __init__(self, kind, calls_fail):
+        super().__init__()
+        self._status = GetStatusResponse(
+            availability={"summary": "Clients can do little.", "calls_fail": calls_fail},
+            findings=[{"kind": kind, "severity": "SEVERITY_WARNING", "text": "the cause"}],
+        )
+
     def GetStatus(self, request, context):  # noqa: N802
-        return GetStatusResponse(availability={"summary": "Clients can do nothing.", "calls_fail": True})
+        return self._status
 
 
-def test_a_cluster_whose_calls_fail_is_not_plainly_healthy():
-    service = ClosedByRestore()
+@pytest.mark.parametrize(
+    ("kind", "calls_fail", "exit_code", "lines"),
+    [
+        pytest.param("access", True, 1, ["Clients can do little.", "the cause"], id="restore"),
+        pytest.param("access", False, 0, ["healthy"], id="audit log"),
+        pytest.param("memory-full", True, 0, ["Clients can do little.", "otherwise healthy"], id="memory"),
+    ],
+)
+def test_a_cluster_whose_calls_fail_is_not_plainly_healthy(kind, calls_fail, exit_code, lines):
+    service = WithWarning(kind, calls_fail)
     with serving(service) as address:
         service._nodes = [pb.Node(id=1, address=address, state=UP)]
         result = Console().run("cluster", "health", "--endpoints", address)
 
-    first, second = result.stdout.splitlines()[:2]
-    assert (first, second.startswith("otherwise healthy: 1 node up")) == ("Clients can do nothing.", True)
+    assert [line.partition(":")[0] for line in result.stdout.splitlines()] == lines
+    assert result.exit_code == exit_code
