@@ -324,6 +324,9 @@ async def test_a_rollout_that_stands_has_present_counts_unless_its_group_is_larg
     await world.update("lamp-4", desired={"on": True})
     monkeypatch.setattr("holdfast_node.rollouts.selecting.SURVEY_KEYS", 1)
     assert (await world.get("oslo-1")).recounted
+    await world.update("lamp-5", labels={"site": "oslo"})
+    grown = await world.get("oslo-1")
+    assert (grown.total, sum(grown.counts.values())) == (4, 4)
     for limit in ("DEVICES_MAX", "SCANS_MAX", "TIMEOUT_S"):
         with monkeypatch.context() as patch:
             patch.setattr(f"holdfast_node.rollouts.recount.{limit}", 0)

@@ -34,6 +34,7 @@ async def recount(rollout: pb.Rollout, search: Callable[[], Awaitable[Selector]]
         async with asyncio.timeout(TIMEOUT_S):
             counts = await _counts(await search())
     if counts is not None:
+        rollout.total = counts.total()
         rollout.counts.clear()
         rollout.counts.update(counts)
         rollout.verdicts.update(verdicts_of(rollout.counts, rollout.state))

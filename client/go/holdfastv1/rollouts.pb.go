@@ -311,7 +311,7 @@ type Rollout struct {
 	// Why the rollout is stuck: no worker runs it, too few devices answer, or too many have been silent for longer than
 	// the deadline. Empty if nothing is wrong or it has ended.
 	Problem string `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
-	// How many devices matched at the start.
+	// How many devices matched at the start, or the present members if `recounted` is set.
 	Total uint64 `protobuf:"varint,7,opt,name=total,proto3" json:"total,omitempty"`
 	// The canary is stage 1.
 	Stage uint32 `protobuf:"varint,8,opt,name=stage,proto3" json:"stage,omitempty"`

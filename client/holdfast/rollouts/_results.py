@@ -22,7 +22,7 @@ class Rollout:
         reason: Why the rollout aborted itself, or None if it did not.
         problem: Why the rollout is stuck (no worker runs it, or too few devices respond), or None if it is
             not.
-        total: The number of devices that matched at the start.
+        total: The number of devices that matched at the start, or of present members if `recounted` is set.
         stage: The current stage. The canary is stage 1.
         limit: How many devices may have the change in this stage.
         counts: The number of devices with each outcome in `rollouts.proto`, which breaks down `verdicts`.

@@ -220,7 +220,7 @@ class Rollout(_message.Message):
     the deadline. Empty if nothing is wrong or it has ended.
     """
     total: _builtins.int
-    """How many devices matched at the start."""
+    """How many devices matched at the start, or the present members if `recounted` is set."""
     stage: _builtins.int
     """The canary is stage 1."""
     limit: _builtins.int
