@@ -34,6 +34,10 @@ PLACEMENT_NAMESPACE = ""
 """The namespace of the placement group's replicas. No other namespace can have this name."""
 START_OR_RECOVER = "Start the missing nodes; if they are lost for good, run `holdfast recover plan`"
 """The advice for a group without a majority."""
+MIGRATION_WAITS = (
+    "the data is of an older release, and its migration needs a majority of the placement group"
+    f" on this version. {START_OR_RECOVER}"
+)
 
 Labels = tuple[tuple[str, str], ...]
 

@@ -26,7 +26,7 @@ from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.listeners import Listeners
 from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.node.shard_routing import Routing
-from holdfast_node.placement.cluster import START_OR_RECOVER, ids
+from holdfast_node.placement.cluster import MIGRATION_WAITS, START_OR_RECOVER, ids
 from holdfast_node.quotas.tenants.tenants import Tenant, Tenants
 from holdfast_node.quotas.tenants.watches import Watches
 from holdfast_node.requests.call import Call
@@ -244,10 +244,7 @@ class NodeContext:
 
     def _why_not_formed(self) -> str:
         if self.feature_level < LEVEL_MIN:
-            return (
-                "the data is of an older release, and its migration needs a majority of the placement group"
-                f" on this version. {START_OR_RECOVER}"
-            )
+            return MIGRATION_WAITS
         if self.incarnation:
             return f"this node is waiting for the permissions from the placement group. {START_OR_RECOVER}"
         if self.joined_at:

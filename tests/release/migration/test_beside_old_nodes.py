@@ -12,6 +12,7 @@ from holdfast._shared.floor import CURE, LEVEL_MIN, RELEASE_MIN
 from holdfast.v1 import placement_pb2 as pb
 from holdfast_chaos.cluster.layout import free_ports
 
+from tests.integration.command_line import Holdfast
 from tests.integration.placement_calls import Placement
 from tests.integration.process_cluster import NodeProcess, ProcessCluster, eventually, verified
 from tests.integration.secured_cluster import command
@@ -23,6 +24,7 @@ from tests.release.migration.unsettled import TAIL, data_of, levels_of, on_direc
 from tests.release.stored_cluster import WITHIN_S, on_stored_data
 
 SLOW, EXTENDED = pytest.mark.slow, pytest.mark.extended
+STALLED = "its migration needs a majority"
 
 
 def contents(folder: Path) -> dict[str, object]:
@@ -170,6 +172,9 @@ def test_a_node_that_has_begun_to_migrate_admits_no_old_node(old, new, tmp_path)
         first, second = (number for number in cluster.nodes if number != new)
         launch(cluster, new)
         eventually(lambda: levels_of(tmp_path, new)[0] == LEVEL_MIN, "the node has begun to migrate")
+        alone = Holdfast(cluster.address(new))
+        eventually(lambda: STALLED in alone("cluster", "status").err, "the status names the migration")
+        assert STALLED in alone("cluster", "health").err
 
         for number in (first, second):
             launch(cluster, number, release=release)

@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 
 from holdfast._redaction import has_token
 from holdfast._shared.any_node import call_any
+from holdfast._shared.floor import LEVEL_MIN
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import Policy, is_transient
@@ -42,7 +43,7 @@ from holdfast_raft.errors import (
 
 from holdfast_node.node.forwarder import HEALTH_TIMEOUT_S, Forwarder
 from holdfast_node.node.node import NodeCore
-from holdfast_node.placement.cluster import START_OR_RECOVER, Refusal, ids
+from holdfast_node.placement.cluster import MIGRATION_WAITS, START_OR_RECOVER, Refusal, ids
 from holdfast_node.placement.commands import Command, level_needed
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.controller import PlacementController
@@ -262,6 +263,8 @@ class LeaderCalls:
 
     def why_no_leader(self) -> str:
         """Returns a message that explains why the placement leader has not answered."""
+        if self._context.feature_level < LEVEL_MIN:
+            return MIGRATION_WAITS
         members, missing = ids(sorted(self._core.addresses.placement)), self._unconnected()
         if self._reaches_majority() or not missing:
             return (
