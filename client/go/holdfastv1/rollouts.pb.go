@@ -520,8 +520,8 @@ type RolloutDevice struct {
 	// undone      it reports its earlier values again, or has never fetched the change
 	// kept        it may still run a value that was deleted, or that was taken back more than the deadline ago
 	// One more is only for workers that ask for it:
-	// vacant      it holds a place in a stage, but has lost the change before it fetched it
-	// spent       it holds a place in a stage, but has lost a group's candidate after running it without harm
+	// vacant      it holds a slot in a stage, but has lost the change before it fetched it
+	// spent       it holds a slot in a stage, but has lost a group's candidate after running it without harm
 	Outcome string `protobuf:"bytes,2,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	// Human-readable: why the device is not good.
 	Detail string `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
@@ -1297,7 +1297,7 @@ type RolloutsSurveyResponse struct {
 	Unmarked map[string]uint64 `protobuf:"bytes,7,rep,name=unmarked,proto3" json:"unmarked,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// Always 0.
 	DueMs uint64 `protobuf:"varint,8,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
-	// Internal: how many of the examined devices hold a place in a stage.
+	// Internal: how many of the examined devices hold a slot in a stage.
 	Places uint64 `protobuf:"varint,9,opt,name=places,proto3" json:"places,omitempty"`
 	// Internal: the rollout's change of a group counts for all members. A node of 0.7.0 leaves it out.
 	Stands        *bool `protobuf:"varint,10,opt,name=stands,proto3,oneof" json:"stands,omitempty"`
@@ -1485,7 +1485,7 @@ type RolloutsStepResponse struct {
 	Given uint32 `protobuf:"varint,1,opt,name=given,proto3" json:"given,omitempty"`
 	// The step's devices by their outcome after the step.
 	Counts map[string]uint64 `protobuf:"bytes,2,rep,name=counts,proto3" json:"counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	// How many of them have given up their place in a stage, in this attempt or an earlier one.
+	// How many of them have given up their slot in a stage, in this attempt or an earlier one.
 	Freed         uint32 `protobuf:"varint,3,opt,name=freed,proto3" json:"freed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

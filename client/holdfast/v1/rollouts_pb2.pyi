@@ -320,8 +320,8 @@ class RolloutDevice(_message.Message):
     undone      it reports its earlier values again, or has never fetched the change
     kept        it may still run a value that was deleted, or that was taken back more than the deadline ago
     One more is only for workers that ask for it:
-    vacant      it holds a place in a stage, but has lost the change before it fetched it
-    spent       it holds a place in a stage, but has lost a group's candidate after running it without harm
+    vacant      it holds a slot in a stage, but has lost the change before it fetched it
+    spent       it holds a slot in a stage, but has lost a group's candidate after running it without harm
     """
     detail: _builtins.str
     """Human-readable: why the device is not good."""
@@ -784,7 +784,7 @@ class RolloutsSurveyResponse(_message.Message):
     due_ms: _builtins.int
     """Always 0."""
     places: _builtins.int
-    """Internal: how many of the examined devices hold a place in a stage."""
+    """Internal: how many of the examined devices hold a slot in a stage."""
     stands: _builtins.bool
     """Internal: the rollout's change of a group counts for all members. A node of 0.7.0 leaves it out."""
     @_builtins.property
@@ -889,7 +889,7 @@ class RolloutsStepResponse(_message.Message):
     given: _builtins.int
     """How many of the step's devices were given the change, in this attempt or an earlier one. Deleted devices count too."""
     freed: _builtins.int
-    """How many of them have given up their place in a stage, in this attempt or an earlier one."""
+    """How many of them have given up their slot in a stage, in this attempt or an earlier one."""
     @_builtins.property
     def counts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """The step's devices by their outcome after the step."""
