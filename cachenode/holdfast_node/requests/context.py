@@ -242,8 +242,13 @@ class NodeContext:
         except TimeoutError:
             raise error(Reason.NO_QUORUM, self._why_not_formed()) from None
 
+    @property
+    def awaits_migration(self) -> bool:
+        """Whether the cluster's data is still that of an older release."""
+        return self.feature_level < LEVEL_MIN
+
     def _why_not_formed(self) -> str:
-        if self.feature_level < LEVEL_MIN:
+        if self.awaits_migration:
             return MIGRATION_WAITS
         if self.incarnation:
             return f"this node is waiting for the permissions from the placement group. {START_OR_RECOVER}"

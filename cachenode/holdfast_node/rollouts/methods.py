@@ -200,7 +200,8 @@ def _check_step(record: Record, request: pb.RolloutsStepRequest | DeviceStep) ->
 def _check_is_standing(plan: pb.RolloutPlan, rules: DeviceRules, namespace: str) -> None:
     """In a namespace that follows a table, only the defaults of groups can be rolled out."""
     if rules.table is not None and not plan.standing:
-        owned = "the settings of its devices, except for the defaults of groups (`holdfast group apply`)"
+        command = f"holdfast group apply FILE -n {namespace}"
+        owned = f"the settings of its devices, except for the defaults of groups (`{command}`)"
         raise rules.table.refusal(owned, namespace)
 
 

@@ -23,7 +23,6 @@ from typing import Any, NamedTuple
 
 from holdfast._redaction import has_token
 from holdfast._shared.any_node import call_any
-from holdfast._shared.floor import LEVEL_MIN
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import Policy, is_transient
@@ -263,7 +262,7 @@ class LeaderCalls:
 
     def why_no_leader(self) -> str:
         """Returns a message that explains why the placement leader has not answered."""
-        if self._context.feature_level < LEVEL_MIN:
+        if self._context.awaits_migration:
             return MIGRATION_WAITS
         members, missing = ids(sorted(self._core.addresses.placement)), self._unconnected()
         if self._reaches_majority() or not missing:
