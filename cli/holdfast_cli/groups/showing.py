@@ -188,11 +188,10 @@ def print_prospects(namespace: str, differences: Sequence[Difference], *, dry_ru
     staged = sum(not each.stands for each in running)
     if staged:
         note(f"the change of {count_text(staged, 'group')} counts once a worker has seen its stages pass")
+    refused = sum(each.rollout.counts["refused"] for each in differences)
     if running:
         note(running[0].problem or f"to follow the rollouts, run `holdfast rollout status -n {namespace}`")
-        return
-    refused = sum(each.rollout.counts["refused"] for each in differences)
-    if refused:
+    elif refused:
         advice = f"see `holdfast device list --default-problems -n {namespace}`"
         note(f"some values are withheld from {count_text(refused, 'member')}: {advice}")
     elif differences and standing == len(differences):
