@@ -98,6 +98,7 @@ class Adoption:
 
     def _end(self, outcome: object) -> None:
         """After a failure, the next report starts it again."""
+        assert self._is_running, "only one adoption runs at a time"
         self._is_running = False
         now = self._context.now()
         if not isinstance(outcome, HoldfastError):
@@ -247,6 +248,7 @@ class _OldGroups:
         self._known = known
 
     def _end(self, _: object) -> None:
+        assert self._is_reading, "only one reading runs at a time"
         self._known = self._known or {}
         self._read_at = self._context.now()
         self._is_reading = False

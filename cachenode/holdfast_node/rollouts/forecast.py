@@ -120,6 +120,7 @@ async def _wide_ones(store: Store, forecasts: Sequence[Forecast]) -> dict[str, F
     wide = {}
     is_narrow = {}
     for forecast in forecasts:
+        assert forecast.plan.standing, "only changes of groups come several at a time"
         shape = shape_of(_stand_in(forecast))
         if shape not in is_narrow:
             is_narrow[shape] = await sweeps.is_narrow(store, forecast.plan.selection)

@@ -40,6 +40,7 @@ def rank_of(document: Document, began_ms: int, is_partial: bool = False) -> int:
 
 def cuts_of(ranks: Counter[int], canary: int) -> list[int]:
     """Returns the rank thresholds that cover `canary` devices, twice as many, four times and so on."""
+    assert canary > 0, "a canary of nobody would never double"
     cuts = list[int]()
     seen = 0
     for rank in sorted(ranks):

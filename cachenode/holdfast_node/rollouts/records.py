@@ -492,6 +492,7 @@ class Records:
         """Stores the writes and updates their records, or returns False if one of the jobs has changed."""
         unchanged = [{"key": it.steps[0]["key"], "revision": it.record.entry.revision} for it in writes]
         then = [step for each in writes for step in each.steps]
+        assert len(then) + len(steps) <= TXN_OPERATIONS_MAX, "`_batches` leaves room for one more step"
         txn: Any = {"compares": [*unchanged, *compares], "then": [*then, *steps]}
         result = await self._jobs.ask(cache.Operation(txn=txn))
         if not result.txn.succeeded:

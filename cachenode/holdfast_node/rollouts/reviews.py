@@ -56,6 +56,7 @@ class Reviews:
             self._devices.in_task(self._review_all(names), self._end)
 
     def _end(self, _: object) -> None:
+        assert self._is_running, "only one review runs at a time"
         now = self._context.now()
         rest_s = min(max(REST_S_MIN, REST_FACTOR * (now - self._began)), REST_S_MAX)
         self._is_running = False

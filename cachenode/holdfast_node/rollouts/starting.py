@@ -246,6 +246,7 @@ class Starter:
         return await self._records.create(proposal.records, proposal.jobs.guard)
 
     async def _enter(self, proposal: _Proposal) -> Started:
+        assert proposal.ties is not None, "only changes whose ties were checked enter the rules"
         try:
             groups = await self._standing.enter(proposal.records)
         except InvalidError:

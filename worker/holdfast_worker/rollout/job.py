@@ -205,6 +205,7 @@ class Rollout:
 
     async def _give(self, capacity: int) -> None:
         state = self._state
+        assert self._is_running, "no device gets the change after an abort or undo"
         size = min(capacity, self._batch_size)
         rank_max = state.next_search(self._settings)
         if self._search is None or self._searched != (state.stage, state.search, state.page):
@@ -239,6 +240,7 @@ class Rollout:
 
     async def _end(self, ended: str, actions: Actions) -> None:
         state = self._state
+        assert self._has_stood or not self._is_running, "the change stands, or is being taken back"
         only_marked = not self._has_stood  # or it has also reached devices without a mark
         if self._plan.standing:
             actions = _REWRITE
@@ -250,6 +252,7 @@ class Rollout:
             await self._save()
             await asyncio.sleep(self._pace.count_at - self._clock())
             await self._count(REST_FACTOR, {}, only_marked=only_marked)
+        assert not state.batch, "a rollout ends with no step open"
         state.passed = self._has_stood
         state.ended = ended
         state.generation = self._run.job.generation
@@ -366,6 +369,7 @@ class Rollout:
     async def _finish_step(self) -> Mapping[str, int]:
         state = self._state
         job = self._run.job
+        assert state.batch, "a step has devices, or a restart would not find it open"
         request = RolloutsStepRequest(namespace=job.namespace, name=job.name, id=job.id, step=state.step)
         done = await self._admin.rollouts_step(request, timeout_s=CALL_S)
         if state.action == Action.GIVE:

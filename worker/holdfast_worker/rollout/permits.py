@@ -49,6 +49,7 @@ class Permits:
     def _grant(self) -> None:
         while self._queue and len(self._holders) < PERMITS:
             granted = min(self._queue, key=self._queue.__getitem__)
+            assert not granted.is_set(), "a waiter gets one permit at most"
             del self._queue[granted]
             self._holders.add(granted)
             granted.set()

@@ -56,6 +56,7 @@ class Search:
     @asynccontextmanager
     async def looking_ahead(self, count: int, survey: Survey) -> AsyncIterator[None]:
         """Reads the next pages while the block runs. `next_pages` uses them if it is asked for the same."""
+        assert self._ahead is None, "`next_pages` has used or dropped the pages read ahead"
         reading = asyncio.create_task(self._read(count, survey))
         try:
             yield
@@ -65,6 +66,7 @@ class Search:
                 reading.exception()  # it was raised here, or the block's own error matters more
 
     async def _read(self, count: int, survey: Survey) -> list[RolloutsSurveyResponse]:
+        assert count > 0, "a page has room for a device"
         ranges = self._left[: max(1, min(SHARDS_AT_ONCE, count // SHARD_DEVICES_MIN))]
         surveys = [survey((count + at) // len(ranges), places) for at, places in enumerate(ranges)]
         pages = []

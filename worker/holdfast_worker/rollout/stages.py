@@ -133,6 +133,7 @@ class State(Struct, kw_only=True):
 
         A stage that is large enough for all devices skips to the last search.
         """
+        assert self.search < SEARCHES, "a stage has capacity only while a search is left"
         if self.limit >= settings.total:
             self.search = SEARCHES - 1
         cuts = (cut for at, cut in enumerate(settings.cuts) if settings.canary << at >= self.limit)
