@@ -186,6 +186,7 @@ class RuleKeeper:
 
         Returns the job that had the ownership, or "" if none had, once the rule binds every later write.
         """
+        assert table is None or table.job == job, "a job sets only its own table"
         async with self._changing(self._stores.store(namespace, leading.call)) as change:
             rules = change.space.device_rules
             earlier = rules.table.job if rules.table else ""
@@ -242,6 +243,7 @@ class RuleKeeper:
 
     async def _try_settling(self, namespace: str) -> None:
         """It tries for a while, so that a lasting failure is logged only once a minute."""
+        assert namespace in self._settling, "it is noted, so that no second task begins"
         for attempts_left in reversed(range(WARN_EVERY)):
             try:
                 return await self._settle(namespace)

@@ -67,6 +67,7 @@ class VersionCopies:
                     backlog.setdefault(device, version)
             pause_s = RETRY_S if any(failures) else 0
             await asyncio.sleep(pause_s)
+        assert self._backlogs[namespace, home] is backlog, "each backlog has one task, which alone ends it"
         del self._backlogs[namespace, home]
 
 

@@ -166,6 +166,7 @@ class IndexKeeper(Indexes):
             searcher.exceeds_quota = needed_bytes > quota_bytes
             searcher.lacks_memory = searcher.exceeds_quota or needed_bytes > free_bytes
         if searcher.lacks_memory:
+            assert searcher.index is None, "an index without memory was dropped or never begun"
             return 0
         if searcher.index is None or searcher.index.paths != paths:
             if searcher.index:
@@ -177,6 +178,7 @@ class IndexKeeper(Indexes):
         return needed_bytes
 
     def _sample_has_document(self, shard: Shard) -> bool:
+        assert self._is_here(shard), "the keys of a removed replica are freed"
         state = shard.state
         progress = state.revision, state.key_count
         if self._sampled.get(shard, (0, 0)) == progress:

@@ -97,6 +97,7 @@ def counts_for(index: ShardIndex, search: Search) -> Mapping[str, int] | None:
 
 
 def _counts_in(counters: Counters, paths: list[Path]) -> Mapping[str, int] | None:
+    assert len(paths) <= 1, "the counters know each field only by itself"
     if not paths:
         return {"null": counters.devices}
     if counters.irregular or counters.long_values(paths[0]):
@@ -106,6 +107,7 @@ def _counts_in(counters: Counters, paths: list[Path]) -> Mapping[str, int] | Non
 
 def advice_for(index: ShardIndex, search: Search, namespace: str) -> str:
     """Returns why an index that is complete has not narrowed a search, and what would help."""
+    assert index.unbuilt is None, "the index is complete"
     obstacle = _obstacle_to_counting(index.counters, search)
     if obstacle:
         return obstacle

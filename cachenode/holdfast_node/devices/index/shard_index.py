@@ -68,6 +68,7 @@ class ShardIndex:
         return self._postings.size_bytes + self.counters.size_bytes + self.deleted_counters.size_bytes
 
     def build_step(self) -> None:
+        assert self.is_open, "a closed index must not be used"
         assert self.unbuilt is not None, "it is being built"
         items = self.state.pages.items(self.unbuilt)
         self.unbuilt = None

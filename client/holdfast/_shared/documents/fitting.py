@@ -81,6 +81,7 @@ class Fitting:
 
     def _without_misfits(self, own: Json, offers: list[Offer], unset: PathSet, adding: list[str]) -> Composed:
         """Withholds values of one group, or else of all. It spares the fields that the device has."""
+        assert adding, "some group gives a new value"
 
         def without(groups: Collection[str], is_withheld: Callable[[Path, Any], bool]) -> Composed:
             def rest(defaults: Mapping[Path, Default]) -> dict[Path, Default]:

@@ -133,6 +133,7 @@ class Stack:
 
     def _lose(self, layer: Layer, field: Field, holder: Holder) -> None:
         """Passes a field to another holder."""
+        assert holder != Holder.ROLLOUT, "a rollout never regains a field"
         mark = layer.mark
         path = field.path
         if field.holder == Holder.ROLLOUT:

@@ -102,6 +102,7 @@ async def _page_of(store: Store, request: pb.DevicesFindRequest, walk: Walk) -> 
     found = size = long_scans = 0
     ends = {places.end for places in store.ranges_of(request.selection.prefix)}
     while True:
+        assert found < limit, "with a limit of 0, the walk would only count"
         items, counts, response.next = await walk.next_part(limit - found)
         tally.add(pb.DevicesCountResponse.FromString(counts))
         for item in items:

@@ -219,6 +219,7 @@ class Search:
         `counts` has the number of devices for the JSON of each value. Returns None if there is a doubt, which
         needs a device as its example.
         """
+        assert self.selection.is_by_values, "anything else needs the documents"
         tally = Tally()
         selection = self.selection
         for text, count in counts.items():
