@@ -12,7 +12,7 @@ from holdfast._shared.documents.patches import Path
 from holdfast._shared.documents.path_set import PathSet
 from holdfast.v1 import devices_pb2 as pb
 
-_NOT_YET: Final = "it arrives with the device's next sync or write"
+_NOT_YET: Final = "it arrives with the device's next sync or write, or with its first row in a followed table"
 
 
 def copy_sources(document: Marked, to: pb.DeviceDocument) -> None:
