@@ -19,8 +19,8 @@ class BlockingMethods(griffe.Extension):
 
 
 def wrapped_method(member) -> griffe.Function | None:
-    """Returns the asyncio method that an attribute wraps, or None for any other member."""
-    if member.is_alias or not member.is_attribute:
+    """Returns the asyncio method that an attribute of the class wraps, or None for any other member."""
+    if member.is_alias or "class-attribute" not in member.labels:
         return None
     match member.value:
         case griffe.ExprCall(arguments=[griffe.ExprAttribute() as argument, *_]):
