@@ -359,6 +359,7 @@ def sent_on(
     served: Any = SimpleNamespace(
         address_of=lambda node: addresses.get(node, ""),
         node=9,
+        awaits_migration=False,
         now=time.monotonic,
         wall_ms=lambda: 0,
         unreachable=set(),
