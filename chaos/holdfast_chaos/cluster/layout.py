@@ -19,8 +19,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from holdfast._shared import host_port
-
 CLUSTER_ID: Final = "chaos"
 FIRST_GROUP: Final = 2
 """The group id of the first shard.
@@ -79,22 +77,22 @@ class NodeSpec(NamedTuple):
     @property
     def public_address(self) -> str:
         """The address that peers and clients use, which is the proxy's if the node has one."""
-        return host_port.join(self.public_host, self.proxy)
+        return _joined(self.public_host, self.proxy)
 
     @property
     def public_http_address(self) -> str:
         """The node's HTTP address as it appears in the cluster's configuration."""
-        return self.http_address if self.host == BEHIND_HOST else host_port.join(self.public_host, self.http)
+        return self.http_address if self.host == BEHIND_HOST else _joined(self.public_host, self.http)
 
     @property
     def address(self) -> str:
         """The address at which the node listens."""
-        return host_port.join(self.host, self.port)
+        return _joined(self.host, self.port)
 
     @property
     def http_address(self) -> str:
         """The address of health checks and metrics."""
-        return host_port.join(self.host, self.http)
+        return _joined(self.host, self.http)
 
     @property
     def data(self) -> Path:
@@ -255,6 +253,11 @@ def join_config(spec: NodeSpec, by: NodeSpec, settings: str) -> str:
 
 
 def _own(spec: NodeSpec) -> str:
-    address, http = (host_port.join(spec.listen_host, port) for port in (spec.port, spec.http))
+    address, http = (_joined(spec.listen_host, port) for port in (spec.port, spec.http))
     peer = f"peer_port = {spec.peer}\n" if spec.peer else ""
     return f'data_dir = "{spec.data}"\naddress = "{address}"\nhttp_address = "{http}"\n{peer}'
+
+
+def _joined(host: str, port: int) -> str:
+    """The SDK's `host_port` is not used, because this module is also imported beside earlier SDKs."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
