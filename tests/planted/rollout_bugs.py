@@ -108,7 +108,10 @@ _BY_SCHEDULE = (
         "A device that has not fetched the change counts as an answer.",
         _DESIGN,
         "All devices of the canary are offline for longer than the deadline.",
-        (Edit(_STAGES, "answered = tally.answered", "answered = tally.have_it"),),
+        (
+            Edit(_STAGES, "answered = tally.answered", "answered = tally.have_it"),
+            Edit(_STAGES, "_allowed(plan, tally.answered)", "_allowed(plan, tally.have_it)"),
+        ),
     ),
 )
 """The harness has neither late writes nor a silent canary, and it undoes each abort."""
