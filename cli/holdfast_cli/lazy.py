@@ -28,6 +28,7 @@ __all__ = [
     "cluster_pb2",
     "connection",
     "endpoint_syntax",
+    "fitting",
     "identity",
     "load_on_use",
     "on_use",
@@ -79,6 +80,7 @@ if TYPE_CHECKING:
 
     from holdfast._admin import connection, identity, polling, recovery, survey
     from holdfast._admin import failures as admin_failures
+    from holdfast._shared.documents import fitting
     from holdfast._shared.network import endpoints as endpoint_syntax
     from holdfast._shared.protocol import shard_messages
     from holdfast.v1 import (
@@ -95,6 +97,7 @@ else:
     admin_failures = _SdkModule("_admin.failures")
     connection = _SdkModule("_admin.connection")
     endpoint_syntax = _SdkModule("_shared.network.endpoints")
+    fitting = _SdkModule("_shared.documents.fitting")
     identity = _SdkModule("_admin.identity")
     polling = _SdkModule("_admin.polling")
     recovery = _SdkModule("_admin.recovery")

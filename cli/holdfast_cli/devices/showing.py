@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 from holdfast._shared.documents import patches
-from holdfast._shared.documents.fitting import WITHHELD
 from holdfast._shared.text import printable
 
 from holdfast_cli.commands import note
+from holdfast_cli.lazy import fitting
 from holdfast_cli.output import Fields, print_table, time_text
 
 if TYPE_CHECKING:
@@ -149,7 +149,7 @@ def _why_missing(problem: str) -> str:
     """Says in a word why a device lacks one of its groups' defaults."""
     if not problem:
         return "covered"
-    return "withheld" if problem.startswith(WITHHELD) else "pending"
+    return "withheld" if problem.startswith(fitting.WITHHELD) else "pending"
 
 
 def _source_text(source: Fields) -> str:
