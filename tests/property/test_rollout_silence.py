@@ -85,6 +85,7 @@ async def test_devices_that_report_and_die_hold_up_the_canary_and_become_a_findi
     assert await findings(world) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("silent", "state"), [(1, "done"), (2, "running")])
 @in_world
 async def test_the_last_stage_waits_while_the_silent_exceed_the_failures_allowed(world, silent, state):
@@ -96,6 +97,7 @@ async def test_the_last_stage_waits_while_the_silent_exceed_the_failures_allowed
     assert (found.state, found.verdicts["good"], found.verdicts["unknown"]) == (state, 10 - silent, silent)
 
 
+@pytest.mark.slow
 @in_world
 async def test_one_failure_among_devices_that_are_not_heard_yet_aborts_nothing(world):
     names = await lamps(world, 20)
@@ -165,6 +167,7 @@ async def test_mute_firmware_finishes_with_its_option(world):
         await world.start("other", {"x": 1}, mute_firmware=True, heard_again=True)
 
 
+@pytest.mark.slow
 @both_kinds
 @in_world
 async def test_an_excused_canary_is_replaced_and_proves_nothing(world, plan):
@@ -239,6 +242,7 @@ async def test_a_dial_that_is_turned_after_the_soak_time_leaves_the_device_good(
     assert (found.reason, found.verdicts["good"]) == ("", 2)
 
 
+@pytest.mark.slow
 @both_kinds
 @in_world
 async def test_a_dial_within_the_soak_time_passes_the_trial_on_to_another_device(world, plan):
@@ -266,6 +270,7 @@ async def test_a_dial_that_goes_back_and_forth_does_not_prolong_the_trial_for_ev
     assert [*await world.outcomes("it", "diverged")] == [first]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("watchdog_s", [0, 3 * SOAK_S])
 @in_world
 async def test_firmware_that_always_falls_back_from_a_value_stops_its_rollout(world, watchdog_s):
@@ -359,6 +364,7 @@ async def test_until_the_upgrade_is_finalized_a_silent_device_is_still_trying(wo
     assert refusal.value.reason is Reason.BUSY
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", [{"mtu": 9000, "old": None}, {"old": None}])
 @in_world
 async def test_devices_that_die_without_confirming_a_deletion_hold_up_the_canary_too(world, change):
@@ -396,6 +402,7 @@ async def test_a_dial_does_not_fail_a_device_whose_confirmation_release_0_7_has_
     assert dict((await world.work("it", STUCK_S)).counts) == {"succeeded": 1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_reported", [False, True])
 @in_world
 async def test_after_a_restore_no_deadline_runs_until_the_device_is_heard(world, monkeypatch, has_reported):
@@ -413,6 +420,7 @@ async def test_after_a_restore_no_deadline_runs_until_the_device_is_heard(world,
     assert dict((await world.work("it", STUCK_S)).counts) == {"silent": 1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_excused_first", [False, True])
 @in_world
 async def test_a_dead_canary_can_be_excused_before_or_after_it_is_deleted(world, is_excused_first):
@@ -430,6 +438,7 @@ async def test_a_dead_canary_can_be_excused_before_or_after_it_is_deleted(world,
     assert (found.stage > 1, found.counts["excused"], found.counts["deleted"]) == (True, 1, 0)
 
 
+@pytest.mark.slow
 @both_kinds
 @in_world
 async def test_a_rollout_does_not_end_while_all_its_devices_are_excused(world, plan):

@@ -56,6 +56,7 @@ def lines(monkeypatch):
     session_log.LOGGER.manager._clear_cache()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "setup",
     [

@@ -284,6 +284,7 @@ def calls_with(cache, key):
     yield lambda: cache.get_or_set(key, lambda: MARK)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "start", ["", "a b ", "x" * 300, "throttle_", "django.contrib.sessions.cache"], ids=len
 )

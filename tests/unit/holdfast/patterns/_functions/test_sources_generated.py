@@ -7,6 +7,8 @@ import random
 import subprocess
 import sys
 
+import pytest
+
 from tests.unit.holdfast.patterns._functions import calling
 
 FUNCTIONS = 12
@@ -37,6 +39,7 @@ def run(python, store, *runs):
     return json.loads(subprocess.check_output([python, calling.__file__, store, *runs]))
 
 
+@pytest.mark.slow
 def test_only_equal_functions_with_equal_arguments_share_a_value(tmp_path):
     original = service(tmp_path / "original", "shop", "payroll")
     copy = service(tmp_path / "copy", "shop", "payroll", newline="\r\n")
@@ -53,6 +56,7 @@ def test_only_equal_functions_with_equal_arguments_share_a_value(tmp_path):
     assert different == [missed] * 3
 
 
+@pytest.mark.slow
 def test_the_program_of_a_command_line_is_its_source():
     program = """
 from holdfast.patterns import cached
