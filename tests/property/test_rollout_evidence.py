@@ -189,6 +189,7 @@ async def test_good_devices_that_are_overwritten_are_not_replaced_while_others_h
     assert (found.state, len(world.ever(fw="bad"))) == ("aborted", 4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_answered", [False, True])
 @in_world
 async def test_a_group_whose_members_all_get_own_values_does_not_stand_untried(world, has_answered):

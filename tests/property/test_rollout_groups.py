@@ -285,6 +285,7 @@ async def test_an_undo_during_the_canary_judges_only_the_canary(world):
     assert world.desired()[canary[0]] == {"tz": "factory"}
 
 
+@pytest.mark.slow
 @in_world
 async def test_a_change_that_no_member_has_kept_waits_until_one_tries_it(world):
     await members(world, "a", "b")

@@ -113,6 +113,7 @@ async def test_one_failure_among_devices_that_are_not_heard_yet_aborts_nothing(w
     assert (await world.get("it")).state == "done"
 
 
+@pytest.mark.slow
 @both_kinds
 @in_world
 async def test_a_harmless_change_reaches_firmware_that_syncs_once_an_hour(world, plan):
@@ -185,6 +186,7 @@ async def test_an_excused_canary_is_replaced_and_proves_nothing(world, plan):
     assert (await world.work("it", 2)).stage == 2
 
 
+@pytest.mark.slow
 @in_world
 async def test_a_rollout_ends_without_excused_devices_and_its_undo_still_reaches_them(world):
     canary = await canary_reports(world, 4, 4)
@@ -214,6 +216,7 @@ async def test_an_abort_takes_the_change_from_an_excused_device_that_is_offline(
     assert world.desired()["d00"] == {"on": True}
 
 
+@pytest.mark.slow
 @in_world
 async def test_an_undo_reaches_silent_devices_and_ends_without_them(world):
     canary = await canary_reports(world, 2, 2)
@@ -291,6 +294,7 @@ async def test_firmware_that_always_falls_back_from_a_value_stops_its_rollout(wo
     assert "4 devices left the values" in found.problem
 
 
+@pytest.mark.slow
 @in_world
 async def test_a_device_that_died_of_a_value_is_not_good_in_the_next_rollout_of_it(world):
     await canary_reports(world, 1, 1)
@@ -320,6 +324,7 @@ async def test_the_members_of_a_change_without_stages_need_a_sign_too_and_so_doe
     assert not await world.outcomes("it", "good")
 
 
+@pytest.mark.slow
 @in_world
 async def test_a_restore_does_not_fail_a_device_whose_answer_came_after_the_backup(world, monkeypatch):
     await lamps(world, 1)
@@ -338,6 +343,7 @@ async def test_a_restore_does_not_fail_a_device_whose_answer_came_after_the_back
     assert (await world.work("it", STUCK_S)).state == "done"
 
 
+@pytest.mark.slow
 @in_world
 async def test_an_imported_report_does_not_make_a_device_good(world):
     document = {name: {"json": json.dumps({"mtu": 9000})} for name in ("desired", "reported")}
@@ -350,6 +356,7 @@ async def test_an_imported_report_does_not_make_a_device_good(world):
     assert dict((await world.work("it", STUCK_S)).counts) == {"unchanged": 1}
 
 
+@pytest.mark.slow
 @in_world
 async def test_until_the_upgrade_is_finalized_a_silent_device_is_still_trying(world):
     """A worker of 0.7.0 would take an unknown outcome for a device that has lost the change."""
@@ -380,6 +387,7 @@ async def test_devices_that_die_without_confirming_a_deletion_hold_up_the_canary
     assert (found.stage, found.counts["silent"], sorted(found.awaited)) == (1, 2, sorted(canary))
 
 
+@pytest.mark.slow
 @in_world
 async def test_an_earlier_report_that_may_be_a_last_will_does_not_make_a_device_good(world):
     await world.update("d", desired={"mtu": 9000}, reported={"mtu": 9000})
@@ -462,6 +470,7 @@ async def test_a_device_that_had_confirmed_before_the_backup_is_good_once_it_is_
     assert dict((await world.work("it", STUCK_S)).counts) == {"succeeded": 1}
 
 
+@pytest.mark.slow
 @in_world
 async def test_a_device_that_has_reported_the_value_is_not_bad_for_a_doubt_about_an_earlier_one(world):
     """That one may still be queued at the broker, so a second report is needed. Some firmware sends none."""
