@@ -39,7 +39,7 @@ demo: .venv/.server ## like `make run`, with a fleet of simulated devices; open 
 	@exec .venv/bin/holdfast dev --data ./.holdfast --fleet $(DEVICES) $(ARGS)
 test-unit: setup .venv/.compiled ## run the product's quick unit tests, for feedback while you work
 	$(PYTEST) $(QUICK) tests/unit $(ARGS)
-test: setup .venv/.compiled ## run the quick tests, the recorded schedules, and devices on a real cluster (2 minutes, needs only Python)
+test: setup .venv/.compiled ## run the quick tests, the recorded schedules, and devices on a real cluster (a few minutes, needs only Python)
 	$(PYTEST) $(QUICK) $(ARGS)
 test-all: setup .venv/.compiled ## run every test, and continue where an interrupted run has stopped; ARGS selects some tests instead
 	$(PYTEST) $(or $(ARGS),--resume --skip-only=^never)

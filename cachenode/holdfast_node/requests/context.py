@@ -217,7 +217,7 @@ class NodeContext:
     @property
     def is_formed(self) -> bool:
         """Whether the node knows its cluster, and the cluster has reached the floor."""
-        return self.knows_cluster and self.feature_level >= LEVEL_MIN
+        return self.knows_cluster and not self.awaits_migration
 
     async def cluster_known(self) -> None:
         """Waits until `knows_cluster` is true, which is enough for probes and for a recovery.

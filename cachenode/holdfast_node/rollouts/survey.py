@@ -14,6 +14,7 @@ from google.protobuf.message import DecodeError
 from holdfast._shared.device_prefixes import DEFLATED, PLAIN
 from holdfast._shared.device_rules import DeviceRules
 from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.fitting import WITHHELD
 from holdfast._shared.documents.groups import NO_GROUPS, GroupRule, Groups
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.inheritance import Inheritance
@@ -115,7 +116,7 @@ class Survey:
             return self.fleet.prospect(document)
         except InvalidError as refusal:
             problem = Inheritance.of(document.record).problems.get(self._search.plan.group, "")
-            if refusal.field == "overlap" or not problem.startswith("withheld"):
+            if refusal.field == "overlap" or not problem.startswith(WITHHELD):
                 raise
         return Judgment(Outcome.WAITING)
 

@@ -143,7 +143,7 @@ class _Attempts:
         if not self.may_be_stored:
             self.nodes = await hosts.all_nodes(admin)
         own = hosts.named(request.host, self.nodes)
-        uncordoned = [each for each in own if each.cordoned_until_ms <= 1000 * time.time()]
+        uncordoned = [each for each in own if not _is_cordoned(each)]
         was_free = len(uncordoned) == len(own) and not any(each.draining for each in own)
         request.exclusive = self._is_exclusive and not (self.may_be_stored and was_free)
         try:
@@ -230,6 +230,10 @@ def uncordon(options: Options, node: int | str, wait: bool | None, dry_run: bool
     hosts.print_changed(options, node, changed, f"gets replicas again{ended}", dry_run=dry_run)
 
 
+def _is_cordoned(node: Node) -> bool:
+    return node.cordoned_until_ms > 1000 * time.time()
+
+
 async def _wait_until_back(admin: Connection, node: int | str) -> None:
     readiness = Readiness()
     advice = f"to let the planner replace nodes that will not return: holdfast node uncordon {node} --no-wait"
@@ -240,7 +244,7 @@ async def _wait_until_back(admin: Connection, node: int | str) -> None:
         why = readiness.why_unready(overview, member.id, groups=())
         if not why or member.id not in last_up:
             last_up[member.id] = now
-        elif now - last_up[member.id] >= DOWN_S_MAX and member.cordoned_until_ms <= 1000 * time.time():
+        elif now - last_up[member.id] >= DOWN_S_MAX and not _is_cordoned(member):
             raise CommandError(
                 f"node {member.id} {why} after {age_text(now - last_up[member.id])}; nothing was changed."
                 " Repair or replace it before you restart another host",

@@ -41,6 +41,7 @@ def replacing(
 
     stem = path.name if is_only_writer else f"tmp{system.random_bytes(8).hex()}"
     temporary = path.with_name(stem + TEMPORARY)
+    # It is opened outside the `try`, because a file that this call has not created must not be removed.
     file = open(temporary, "wb" if is_only_writer else "xb", opener=create)  # noqa: SIM115 - closed below
     try:
         with file:
