@@ -57,7 +57,7 @@ def run(command, shown, folder, base):
     with terminal(command, folder, base) as shell:
         printed = shell.stdout.read()
         check(printed, shown)
-        assert shell.wait() == (1 if "Error:" in shown else 0)
+        assert shell.wait() == (1 if "Error:" in shown else 0), printed
     return printed
 
 

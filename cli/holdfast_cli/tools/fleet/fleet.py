@@ -32,6 +32,8 @@ SETTINGS: Final[dict[str, tuple[Any, ...]]] = {
     "target_celsius": (19.5, 21.5), "time_zone": ("Europe/Oslo", "Asia/Tokyo"), "volume": (0, 3, 7),
     "update_channel": ("stable", "beta"),
 }  # fmt: skip
+CHANGING: Final = [name for name in SETTINGS if name != "firmware"]
+"""The settings that the operator changes and removes. The firmware is left to the user's rollouts."""
 COUNTS: Final = ("syncs", "full", "pushed", "changes", "returns", "told_to_wait", "errors")
 
 
@@ -113,6 +115,8 @@ class Fleet:
         async def swap() -> None:
             here, there = self._rng.randrange(len(online)), self._rng.randrange(len(self._offline))
             failing, returning = online[here], self._offline[there]
+            if failing.is_calling or self._hangs(failing):  # an undo must reach all that took a bad setting
+                return
             online[here], self._offline[there] = returning, failing
             self._fail(failing)
             self.counts["returns"] += 1
@@ -159,7 +163,7 @@ class Fleet:
     def _hangs(self, device: Simulated) -> bool:
         """Returns whether the simulated device has applied the setting that makes it hang.
 
-        Such a device still fetches, as in a reboot loop, but reports nothing.
+        Such a device stays online and still fetches, as in a reboot loop, but reports nothing.
         """
         bad = self._plan.bad
         return bad is not None and not patches.delta(bad, device.settings)
@@ -173,13 +177,12 @@ class Fleet:
         device.is_online = False
         if device.watch is not None:
             device.watch.cancel()
-        if not device.is_calling and self._rng.random() < WIPED_SHARE:
+        if self._rng.random() < WIPED_SHARE:
             device.point, device.settings = "", {}
 
     async def _change(self) -> None:
-        name, device = self._rng.choice([*SETTINGS]), self._rng.choice(self._all)
-        removal = () if name == "firmware" else (None,)  # a device always has a firmware version
-        value = self._rng.choice((*SETTINGS[name], *removal))
+        name, device = self._rng.choice(CHANGING), self._rng.choice(self._all)
+        value = self._rng.choice((*SETTINGS[name], None))
         await self._with_retries(partial(self._service.update, device.name, {name: value}))
         self.counts["changes"] += 1
 
