@@ -17,6 +17,7 @@ import pytest
 from tests.integration.dev_cluster import dev, free_base_port
 from tests.integration.guides import COMMAND
 from tests.integration.other_systems import imitation
+from tests.integration.process_cluster import eventually
 from tests.repo.sources import ROOT
 
 pytestmark = pytest.mark.slow
@@ -52,13 +53,29 @@ def check_next_lines(shell, shown):
     check("".join(shell.stdout.readline() for _ in shown.splitlines()), shown)
 
 
+def finished(command, folder, base):
+    with terminal(command, folder, base) as shell:
+        return shell.stdout.read(), shell.wait()
+
+
 def run(command, shown, folder, base):
     """Returns what the command has printed. It must fail exactly if the page shows an error."""
-    with terminal(command, folder, base) as shell:
-        printed = shell.stdout.read()
-        check(printed, shown)
-        assert shell.wait() == (1 if "Error:" in shown else 0), printed
+    printed, status = finished(command, folder, base)
+    check(printed, shown)
+    assert status == (1 if "Error:" in shown else 0), printed
     return printed
+
+
+def undo(command, shown, folder, base):
+    """Repeats an undo that names an offline device, as the page says."""
+
+    def has_succeeded():
+        printed, status = finished(command, folder, base)
+        check(printed, shown)
+        assert status == (1 if "may still run the values" in printed else 0), printed
+        return status == 0
+
+    eventually(has_succeeded, "an undo that reaches every device", 600)
 
 
 def count_hanging(cluster):
@@ -83,6 +100,10 @@ def test_the_fleet_tutorial_prints_what_it_shows(tmp_path):
             if language == "python":
                 run(f"python -c {shlex.quote(text)}", "", tmp_path, base)
             for command, shown in COMMAND.findall(text + "```"):
+                if command.startswith("holdfast rollout undo"):
+                    undo(command, shown, tmp_path, base)
+                    assert count_hanging(cluster) == 0
+                    continue
                 printed = run(command.replace("POINT", str(point)), shown, tmp_path, base)
                 if "--since" in printed:
                     point = printed.split()[-1]

@@ -112,26 +112,11 @@ class Fleet:
             device = next(each for each in turns if each.is_online)
             await self._sync(device, {"battery": self._rng.randint(5, 100)})
 
-        async def swap() -> None:
-            here, there = self._rng.randrange(len(online)), self._rng.randrange(len(self._offline))
-            failing, returning = online[here], self._offline[there]
-            if failing.is_calling or self._hangs(failing):  # an undo must reach all that took a bad setting
-                return
-            online[here], self._offline[there] = returning, failing
-            self._fail(failing)
-            self.counts["returns"] += 1
-            connect(returning)
-            await self._sync(returning)
-
-        def connect(device: Simulated) -> None:
-            device.is_online = True
-            if device.is_watcher:
-                device.watch = tasks.create_task(self._watch(device))
-
         try:
             async with asyncio.timeout(seconds) as limit, asyncio.TaskGroup() as tasks:
                 for device in online:
-                    connect(device)
+                    self._connect(device, tasks)
+                swap = partial(self._swap, online, tasks)
                 swaps = min(len(self._offline) / OUTAGE_S, plan.rate / 5)
                 for rate, act in [
                     (plan.changes, self._change),
@@ -172,6 +157,26 @@ class Fleet:
         device.apply(changes)
         if changes and self._hangs(device):
             self._took_bad[device.name] = device
+
+    def _connect(self, device: Simulated, tasks: asyncio.TaskGroup) -> None:
+        device.is_online = True
+        if device.is_watcher:
+            device.watch = tasks.create_task(self._watch(device))
+
+    async def _swap(self, online: list[Simulated], tasks: asyncio.TaskGroup) -> None:
+        """Lets one device fail, and another return."""
+        here = self._rng.randrange(len(online))
+        there = self._rng.randrange(len(self._offline))
+        failing = online[here]
+        returning = self._offline[there]
+        if failing.is_calling or self._hangs(failing):  # so that an undo reaches those with a bad setting
+            return
+        online[here] = returning
+        self._offline[there] = failing
+        self._fail(failing)
+        self.counts["returns"] += 1
+        self._connect(returning, tasks)
+        await self._sync(returning)
 
     def _fail(self, device: Simulated) -> None:
         device.is_online = False
