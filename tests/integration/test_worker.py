@@ -12,6 +12,7 @@ import urllib.request
 from contextlib import contextmanager, suppress
 
 import holdfast
+import httpx
 import pytest
 from holdfast._admin.jobs import Jobs
 from holdfast._shared.jobs.records import Job
@@ -179,6 +180,17 @@ def test_another_worker_goes_on_after_a_freeze_and_after_a_stop(cluster, keys):
 def running(cluster):
     with worker(cluster) as process:
         yield process
+
+
+def test_a_web_page_cannot_read_the_metrics_under_its_own_name(running):
+    """It can make that name resolve to the worker."""
+
+    def status(headers):
+        return httpx.get(f"http://{running.http}/metrics", headers=headers, trust_env=False).status_code
+
+    assert status({"host": "other.example", "accept-language": "en"}) == 403
+    assert status({"host": "other.example"}) == 200
+    assert status({"accept-language": "en"}) == 200
 
 
 def test_a_failing_job_retries_beside_others_and_shows_no_secret(cluster, keys, running):

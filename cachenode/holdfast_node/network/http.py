@@ -32,8 +32,6 @@ class HttpServer:
 
         It receives the path, the Authorization header and the client's address.
         """
-        self.is_own_host: Callable[[str], bool] = lambda _: True
-        """A hook that returns whether a Host header names this node."""
         self._listener: Listener | None = None
         self._server = PageServer(self._page, CONNECTIONS_MAX, REQUEST_SECONDS_MAX)
 
@@ -46,6 +44,10 @@ class HttpServer:
     def replace(self, pages: Mapping[str, Callable[[], Page]]) -> None:
         """Replaces the mapping from URL paths to the functions that produce their pages."""
         self._pages = dict(pages)
+
+    def allow_names(self, is_own: Callable[[str], bool]) -> None:
+        """Lets browsers use this node's names, besides its IP addresses."""
+        self._server.is_own_name = is_own
 
     async def close(self) -> None:
         """Stops listening and closes all connections. Idempotent."""
@@ -68,19 +70,7 @@ class HttpServer:
             return text(431, f"a request head is at most {HEAD_BYTES_MAX} bytes")
         if not request.is_tls and self._tls is not None and not self._tls.accepts_plaintext:
             return text(400, "this port requires TLS: use https://")
-        if self._may_be_from_other_site(request):
-            return text(403, "a browser must use this node's address, or a name that is in web.hosts")
         make = self._pages.get(request.path)
         if make is None:
             return text(404, "no such page. Available: " + " ".join(sorted(self._pages)))
         return self.refusal(request.path, request.headers.get("authorization", ""), request.peer) or make()
-
-    def _may_be_from_other_site(self, request: PageRequest) -> bool:
-        """Returns whether a web page may have made its own name resolve to this node (DNS rebinding).
-
-        With TLS, the browser would reject the certificate. Scrapers and probes may use any name: they send no
-        Accept-Language, which a page cannot remove.
-        """
-        if request.is_tls or "accept-language" not in request.headers:
-            return False
-        return not self.is_own_host(request.headers.get("host", "").lower())

@@ -112,7 +112,7 @@ from holdfast_node.tables.service import TablesService
 from holdfast_node.tracing import otlp
 from holdfast_node.tracing.slow import SlowOperations
 from holdfast_node.web.api import Api
-from holdfast_node.web.site import Site, is_allowed_host
+from holdfast_node.web.site import Site
 
 log = logging.getLogger(__name__)
 
@@ -482,7 +482,7 @@ class NodeParts:
             raise SecondProcessError(holder, self.config.advertise, self.config.data_dir)
         self._driver.on_data = partial(self.background.call, self._driver.on_data)
         await self._open_peer_port()
-        self._http.is_own_host = partial(is_allowed_host, is_own=self._is_own_name)
+        self._http.allow_names(self._is_own_name)
         self._http.replace(probe_pages(self._metrics, self._node.health, lambda: self._is_open, progress))
         self._health = health.HealthReporter(self._node.health)
         background = [self._health.run(), self._address_updates.run(), self._reachability.run()]

@@ -8,11 +8,10 @@ API takes no POST with a content type that a page may send without a preflight.
 
 from __future__ import annotations
 
-import ipaddress
-import re
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from holdfast._shared.http.hosts import is_allowed_host
 from holdfast.errors import HoldfastError, Reason, error
 
 from holdfast_node.access.authorizer import Authorizer
@@ -21,7 +20,6 @@ from holdfast_node.web import files
 from holdfast_node.web.api import Api
 from holdfast_node.web.exchange import OFF, Exchange, Request, Response
 
-_AUTHORITY: Final = re.compile(r"(?:\[([0-9a-f:.]+)\]|([a-z0-9._-]+))(?::[0-9]{1,5})?")
 _FRAMES: Final = ("iframe", "frame", "fencedframe", "embed", "object")
 
 
@@ -170,19 +168,3 @@ def _is_from_unknown_page(request: Request, host: str) -> bool:
 def _is_link_to_console(request: Request) -> bool:
     is_navigation = request.method == "GET" and request.headers.get("sec-fetch-mode") == "navigate"
     return is_navigation and request.path in files.ENTRANCES
-
-
-def is_allowed_host(authority: str, is_own: Callable[[str], bool]) -> bool:
-    """Returns whether the authority is an IP address, localhost or one of this node's names.
-
-    Another site can make its own name resolve to this node, but cannot take over an IP address or localhost.
-    """
-    parts = _AUTHORITY.fullmatch(authority)
-    if parts is None:
-        return False
-    name = (parts[1] or parts[2]).removesuffix(".")
-    try:
-        ipaddress.ip_address(name)
-    except ValueError:
-        return name == "localhost" or is_own(name)
-    return True

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.http.headers import with_defaults
+from holdfast._shared.http.hosts import is_allowed_host
 from holdfast._shared.http.http1 import BadRequestError, Head, Http1
 
 log = logging.getLogger(__name__)
@@ -69,6 +70,8 @@ class PageServer:
         self._page_of = page_of
         self._connections_max = connections_max
         self._request_s = request_s
+        self.is_own_name: Callable[[str], bool] = lambda _: False
+        """A hook that returns whether a browser may use this name. It may always use an IP address."""
         self._tasks: dict[asyncio.Task[None], None] = {}  # one for each connection, oldest first
 
     def serve_streams(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -159,11 +162,22 @@ class PageServer:
         headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in head.fields}
         peer, *_ = writer.get_extra_info("peername") or ("",)
         is_tls = writer.get_extra_info("ssl_object") is not None
+        if not is_tls and self._may_be_from_other_site(headers):  # with TLS, the certificate would not fit
+            return text(403, "a browser must use an IP address, localhost, or a name in a node's web.hosts")
         try:
             return await _completed(self._page_of(PageRequest(path, headers, peer, is_tls)))
         except Exception:
             log.exception("http.page_failed")
             return text(500, "this page failed; see the log")
+
+    def _may_be_from_other_site(self, headers: dict[str, str]) -> bool:
+        """Returns whether a web page may have made its own name resolve to this server.
+
+        Scrapers and probes may use any name: they send no Accept-Language, which a page cannot remove.
+        """
+        if "accept-language" not in headers:
+            return False
+        return not is_allowed_host(headers.get("host", "").lower(), self.is_own_name)
 
 
 async def _completed(page: Page) -> Page:
