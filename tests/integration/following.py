@@ -62,7 +62,7 @@ def region(home, urls, program=("-c", EAGER_WORKER)):
 
 def invoke(cluster, line):
     words = [*shlex.split(line), "--endpoints", cluster.endpoints]
-    return CliRunner().invoke(root, words, env={"HOLDFAST_TIMEOUT": "30s"}, catch_exceptions=False)
+    return CliRunner().invoke(root, words, catch_exceptions=False)
 
 
 class Followed:

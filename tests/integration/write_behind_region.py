@@ -26,7 +26,7 @@ class Region:
 
     def __call__(self, line, fails=False):
         """Returns all that the command prints."""
-        environment = {"HOLDFAST_CONFIG": str(self.home / "contexts.toml"), "HOLDFAST_TIMEOUT": "30s"}
+        environment = {"HOLDFAST_CONFIG": str(self.home / "contexts.toml")}
         words = [*shlex.split(line), "--endpoints", self.cluster.endpoints]
         done = CliRunner().invoke(root, words, env=environment, catch_exceptions=False)
         assert bool(done.exit_code) == fails, f"{line}: {done.output}"

@@ -154,7 +154,9 @@ class Run:
 
     async def _run_fleet(self) -> None:
         address = (mosquitto.HOST, self.broker.port) if self.broker else None
-        plan = fleet.Plan(devices=self.devices or 0, rate=simulate.DEMO_RATE, bad=simulate.BAD)
+        devices = self.devices or 0
+        rate = min(devices / simulate.DEMO_SYNC_S, simulate.DEMO_RATE_MAX)
+        plan = fleet.Plan(devices=devices, rate=rate, bad=simulate.BAD)
         try:
             await simulate.simulate(self._options(), simulate.NAMESPACE, plan, None, address, is_quiet=True)
         except (HoldfastError, CommandError) as error:

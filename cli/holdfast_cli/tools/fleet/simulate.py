@@ -38,8 +38,10 @@ NAMESPACE = "fleet"
 SHARDS = 3
 REPORT_S = 5.0
 BAD = {"firmware": "2.6.0"}
-DEMO_RATE = 150
-"""The syncs per second of `holdfast dev --fleet`, at which a stage of 1000 devices takes half a minute."""
+DEMO_SYNC_S = 3
+"""How often each device of `holdfast dev --fleet` syncs, unless that exceeds DEMO_RATE_MAX."""
+DEMO_RATE_MAX = 150
+"""The syncs per second at which a stage of 1000 devices takes half a minute."""
 GOOD_ROLLOUT = (
     "holdfast rollout start good volume=5 --label simulated=yes --canary 5% --growth 20 --soak 2s"
     " --deadline 10s --wait -n {namespace}"
