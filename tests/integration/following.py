@@ -7,6 +7,7 @@ import json
 import re
 import shlex
 import sqlite3
+import subprocess
 import sys
 import threading
 from contextlib import AsyncExitStack, closing, contextmanager
@@ -28,6 +29,8 @@ from holdfast_worker.run import Run
 from tests import warm
 from tests.integration.process_cluster import eventually, running
 from tests.integration.workers import EAGER_WORKER
+from tests.planted.planting import planted
+from tests.repo.sources import ROOT
 
 NAMES = [f"t{number}" for number in range(150)]
 ODD_TABLE = '"a ""b"" %s; $$ :c"'
@@ -38,7 +41,7 @@ sqlite = pytest.mark.parametrize("table", ["sqlite"], indirect=True)
 
 
 @contextmanager
-def region(home, urls, program=("-c", EAGER_WORKER)):
+def region(home, urls):
     """Yields a node whose worker lets each of NAMES follow the tables of that name, and two others."""
     home.mkdir(exist_ok=True)
     permitted = ""
@@ -52,12 +55,20 @@ def region(home, urls, program=("-c", EAGER_WORKER)):
     )
     with running(home / "cluster", nodes=1) as cluster:
         words = ["worker", "--config", config, "--endpoints", cluster.endpoints, "--http", "127.0.0.1:0"]
-        with warm.Popen([sys.executable, *program, *map(str, words)], imports=warm.WORKER) as worker:
+        with start_worker([*map(str, words)]) as worker:
             try:
                 eventually(lambda: "has the destinations" in invoke(cluster, "job list").output, "the worker")
                 yield cluster
             finally:
                 worker.kill()
+
+
+def start_worker(words):
+    """If a bug is planted in this process, the worker gets it too, since it writes the triggers."""
+    if bugs := planted():
+        with_bug = ["-m", "tests.planted", *bugs, "holdfast_cli", *words]
+        return subprocess.Popen([sys.executable, *with_bug], cwd=ROOT)
+    return warm.Popen([sys.executable, "-c", EAGER_WORKER, *words], imports=warm.WORKER)
 
 
 def invoke(cluster, line):

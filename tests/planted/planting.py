@@ -98,13 +98,19 @@ def plant(bug: Bug) -> None:
                 f"bug {bug.name}: {module} is not valid Python after its edits: {error}"
             ) from error
         sources[module] = text
-    sys.meta_path.insert(0, _Finder(sources))
+    sys.meta_path.insert(0, _Finder(bug.name, sources))
+
+
+def planted() -> list[str]:
+    """The names of the bugs that this process has."""
+    return [each.bug for each in sys.meta_path if isinstance(each, _Finder)]
 
 
 class _Finder(MetaPathFinder):
     """Finds the edited modules like PathFinder, but with a loader for their edited text."""
 
-    def __init__(self, sources: dict[str, str]) -> None:
+    def __init__(self, bug: str, sources: dict[str, str]) -> None:
+        self.bug = bug
         self._sources = sources
 
     def find_spec(
