@@ -65,8 +65,8 @@ def region(home, urls):
 
 def start_worker(words):
     """If a bug is planted in this process, the worker gets it too, since it writes the triggers."""
-    if bugs := planted():
-        with_bug = ["-m", "tests.planted", *bugs, "holdfast_cli", *words]
+    if bug := planted():
+        with_bug = ["-m", "tests.planted", bug, "holdfast_cli", *words]
         return subprocess.Popen([sys.executable, *with_bug], cwd=ROOT)
     return warm.Popen([sys.executable, "-c", EAGER_WORKER, *words], imports=warm.WORKER)
 

@@ -24,8 +24,6 @@ pytestmark = pytest.mark.slow
 
 FLEET = (ROOT / "docs/start.md").read_text()
 KEYS = (ROOT / "docs/start-keys.md").read_text()
-PATIENT = 'holdfast() { command holdfast --timeout 30s "$@"; }'
-"""Other tests share the machine, and its speed is not what this one checks."""
 BLOCK = re.compile(r"(?ms)^```(\w+)\n(.*?)^```")
 
 
@@ -33,7 +31,7 @@ BLOCK = re.compile(r"(?ms)^```(\w+)\n(.*?)^```")
 def terminal(command, folder, base):
     """Runs a command of a page, with the ports of the test's cluster."""
     (export,) = set(re.findall(r"(?m)^export .*", FLEET + KEYS))
-    script = re.sub(r":740(\d)", lambda port: f":{base + int(port[1])}", f"{export}; {PATIENT}; {command}")
+    script = re.sub(r":740(\d)", lambda port: f":{base + int(port[1])}", f"{export}; {command}")
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
     with subprocess.Popen(

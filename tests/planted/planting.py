@@ -101,9 +101,9 @@ def plant(bug: Bug) -> None:
     sys.meta_path.insert(0, _Finder(bug.name, sources))
 
 
-def planted() -> list[str]:
-    """The names of the bugs that this process has."""
-    return [each.bug for each in sys.meta_path if isinstance(each, _Finder)]
+def planted() -> str | None:
+    """The name of the bug that this process has, if any."""
+    return next((each.bug for each in sys.meta_path if isinstance(each, _Finder)), None)
 
 
 class _Finder(MetaPathFinder):
