@@ -47,6 +47,11 @@ async def canary_reports(world, count, size, **plan):
     return canary
 
 
+async def push(world, name):
+    """A bridge sends the settings unasked, so they may be queued at its broker."""
+    await methods.write(world.keys, devices_pb2.DevicesGetRequest(device=name, fetch=True, unasked=True))
+
+
 async def findings(world):
     jobs = await read_jobs(world.jobs, PARTS)
     return [each for each in job_problems(jobs) if each.kind.startswith("rollout")]
@@ -477,7 +482,7 @@ async def test_a_device_that_has_reported_the_value_is_not_bad_for_a_doubt_about
     await lamps(world, 1)
     await world.start("earlier", {"mtu": 1}, **ALL)
     await world.work("earlier", 1)
-    await methods.write(world.keys, devices_pb2.DevicesGetRequest(device="d00", fetch=True, unasked=True))
+    await push(world, "d00")
     await world.update("d00", desired={"mtu": 1400})
     await ended(world, "earlier", "abort")
     await world.start("it", {"mtu": 9000})
@@ -487,3 +492,40 @@ async def test_a_device_that_has_reported_the_value_is_not_bad_for_a_doubt_about
 
     found = await world.work("it", STUCK_S)
     assert (found.state, dict(found.counts)) == ("running", {"pending": 1})
+
+
+@in_world
+async def test_a_device_that_has_repeated_its_report_once_is_not_bad_either(world):
+    """The rollout returns to the reported value, so the new report changes nothing."""
+    await lamps(world, 1)
+    await world.start("earlier", {"mtu": 1}, **ALL)
+    await world.work("earlier", 1)
+    await push(world, "d00")
+    await ended(world, "earlier", "abort")
+    await world.start("it", {"mtu": 1500})
+    await world.work("it", 1)
+
+    await answer(world, ["d00"], mtu=1500)
+
+    found = await world.work("it", STUCK_S)
+    assert (found.state, dict(found.counts)) == ("running", {"pending": 1})
+
+
+@in_world
+async def test_a_member_that_has_reported_a_lost_candidate_need_not_repeat_that_when_it_gets_it_again(world):
+    """All that may be queued for it is the same value. Firmware that reports only changes would fail."""
+    await lamps(world, 1)
+    await world.start("it", {"mtu": 9000}, canary_devices=1, **GROUP)
+    await world.work("it", 1)
+    await push(world, "d00")
+    await world.update("d00", labels={"site": "bergen"})
+    await world.update("d00", reported={"mtu": 9000})
+    await world.update("d00", labels={"site": "oslo"})
+    await heard(world, ["d00"])
+    await world.work("it", 2 * DEADLINE_S)
+    assert await world.sync("d00") == {"on": True, "mtu": 9000}
+
+    await heard(world, ["d00"])
+
+    found = await world.work("it", STUCK_S)
+    assert (found.state, dict(found.counts)) == ("standing", {"unchanged": 1})

@@ -47,7 +47,7 @@ def draft_of_trial(change: Change, rule: GroupRule, document: Document, conditio
         if value is None:  # a removed value is kept only to recognise it in the device's reports
             removed_value = patches.at(settings.before, path)
         fields.append(Field(path, len(path), removed_value))
-    return draft_of(document, settings, composition, fields, given)
+    return draft_of(document, settings, composition, fields, given, change.id)
 
 
 def check_fit(

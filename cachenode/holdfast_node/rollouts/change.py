@@ -118,7 +118,7 @@ class Change:
         if text and patches.difference(settings.before, composition.desired):
             schema.check(text, composition.desired)
         fields = [layers.field_over(own, path) for path in self.values]
-        return draft_of(document, settings, composition, fields, self.values)
+        return draft_of(document, settings, composition, fields, self.values, self.id)
 
     def give(self, document: Document, draft: Draft, step: int, group: str = "") -> None:
         """Applies a draft. With `group`, its mark is a trial record."""
@@ -235,13 +235,11 @@ class Change:
 
 def draft_of(
     document: Document, settings: Settings, composition: Composition, fields: list[Field],
-    given: Mapping[Path, Any],
+    given: Mapping[Path, Any], rollout_id: int,
 ) -> Draft:  # fmt: skip
     """Returns the draft for new settings. `given` has the values that they have for `fields`."""
-    untried = confirmation.untried(document.record)
-    untried += crash_signals.unrecovered(document.record, document.now_ms)
     stated = document.values("reported")
-    reported = marks.trusted_report(document.record, untried)
+    reported = layers.laid_over(stated, dict.fromkeys(_untrusted(document, rollout_id)))
     same = {path for path, it in given.items() if patches.is_identical(patches.at(settings.before, path), it)}
     lacking = [path for path, value in given.items() if not _is_reported(reported, path, value)]
     deleted = [path for path, value in given.items() if value is None and path not in same]
@@ -250,6 +248,16 @@ def draft_of(
     again = [path for path in lacking if path in same]
     is_unchanged = not (lacking or deleted)
     return Draft(settings, composition, fields, again, is_unchanged, doubted)
+
+
+def _untrusted(document: Document, rollout_id: int) -> list[Path]:
+    """Returns the fields in which the device may run neither its report nor this rollout's value."""
+    record = document.record
+    paths = confirmation.untried(record) + crash_signals.unrecovered(record, document.now_ms)
+    for mark in record.marks[:]:
+        if mark.id != rollout_id:  # the doubts of its earlier trial are about the value that it gives again
+            paths += marks.paths_of(mark, Holder.UNCONFIRMED)
+    return paths
 
 
 def check_unless_broken(text: str, before: Json, after: Json) -> None:

@@ -153,7 +153,10 @@ class Judge:
         """Returns whether the device has reported the values since its fetch, but has to repeat that."""
         confirmations = self._confirmations
         mark = self._mark
-        if not sent or marks.is_down(mark) or confirmations.reported_ms(sent) < mark.fetched_ms:
+        reported_ms = confirmations.reported_ms(sent)
+        if not mark.trial.grave:  # a repeated value keeps its time, but moves `calm_ms` as it lifts a doubt
+            reported_ms = max(reported_ms, mark.trial.calm_ms)
+        if not sent or marks.is_down(mark) or reported_ms < mark.fetched_ms:
             return False
         agrees = all(confirmations.reports(path, self._values[path]) for path in sent)
         return agrees and any(marks.overlap(path, it) for path in sent for it in marks.doubted(self._record))

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import enum
 import json
-from collections.abc import Collection
 from typing import Any, Final, NamedTuple, Protocol
 
 from holdfast._shared.documents import patches
@@ -202,14 +201,14 @@ def needs_two_reports(record: DeviceRecord) -> bool:
     return len(set(paths)) < len(paths)
 
 
-def trusted_report(record: DeviceRecord, more: Collection[Path] = ()) -> Json:
-    """Returns the device's reported values, without fields that are marked unconfirmed or are in `more`.
+def trusted_report(record: DeviceRecord) -> Json:
+    """Returns the device's reported values, without fields that are marked unconfirmed.
 
     The device may have applied a rollout's value without reporting it, and must then learn the next one, even
     if its old report agrees with that.
     """
     reported = values_of(record.reported)
-    for path in (*doubted(record), *more):
+    for path in doubted(record):
         assign(reported, path, None)
     return reported
 
