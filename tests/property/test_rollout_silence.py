@@ -529,3 +529,21 @@ async def test_a_member_that_has_reported_a_lost_candidate_need_not_repeat_that_
 
     found = await world.work("it", STUCK_S)
     assert (found.state, dict(found.counts)) == ("standing", {"unchanged": 1})
+
+
+@pytest.mark.parametrize(("report", "verdict"), [({"mtu": 1500}, "unknown"), ({"battery": 1}, "bad")])
+@in_world
+async def test_an_undo_does_not_call_a_device_bad_that_has_reported_the_earlier_value_once(
+    world, report, verdict
+):
+    await lamps(world, 1)
+    await world.start("it", {"mtu": 1}, **ALL)
+    await world.work("it", 1)
+    await push(world, "d00")
+    await world.change("it", "undo")
+    await world.work("it", 1)
+
+    await world.update("d00", reported=report)
+
+    found = await world.work("it", STUCK_S)
+    assert (dict(found.counts), found.verdicts[verdict]) == ({"kept": 1}, 1)

@@ -239,7 +239,8 @@ def draft_of(
 ) -> Draft:  # fmt: skip
     """Returns the draft for new settings. `given` has the values that they have for `fields`."""
     stated = document.values("reported")
-    reported = layers.laid_over(stated, dict.fromkeys(_untrusted(document, rollout_id)))
+    deletions = dict.fromkeys(_untrusted(document, rollout_id))
+    reported = layers.laid_over(stated, deletions)
     same = {path for path, it in given.items() if patches.is_identical(patches.at(settings.before, path), it)}
     lacking = [path for path, value in given.items() if not _is_reported(reported, path, value)]
     deleted = [path for path, value in given.items() if value is None and path not in same]

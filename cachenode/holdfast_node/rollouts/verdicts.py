@@ -143,22 +143,23 @@ class Judge:
         if judgment.outcome is Outcome.FAILED and objection and is_of_deletion and not marks.is_down(mark):
             # No delta tells a device of a deletion.
             return self._kept(self._by_rule("", self._plan.soak_ms), objection)
-        if judgment.outcome is Outcome.FAILED and objection and self._has_only_doubts(sent):
+        values = {path: self._values[path] for path in sent}
+        if judgment.outcome is Outcome.FAILED and objection and self._has_only_doubts(values):
             return Judgment(Outcome.PENDING, objection)
         if judgment.outcome is Outcome.SUCCEEDED and mark.trial.diverged:
             return _DIVERGED
         return judgment
 
-    def _has_only_doubts(self, sent: list[Path]) -> bool:
-        """Returns whether the device has reported the values since its fetch, but has to repeat that."""
+    def _has_only_doubts(self, sent: dict[Path, Any]) -> bool:
+        """Returns whether the device has reported the values since they were sent, but has to repeat that."""
         confirmations = self._confirmations
         mark = self._mark
         reported_ms = confirmations.reported_ms(sent)
         if not mark.trial.grave:  # a repeated value keeps its time, but moves `calm_ms` as it lifts a doubt
             reported_ms = max(reported_ms, mark.trial.calm_ms)
-        if not sent or marks.is_down(mark) or reported_ms < mark.fetched_ms:
+        if not sent or marks.is_down(mark) or reported_ms < marks.sent_ms(mark):
             return False
-        agrees = all(confirmations.reports(path, self._values[path]) for path in sent)
+        agrees = all(confirmations.reports(path, value) for path, value in sent.items())
         return agrees and any(marks.overlap(path, it) for path in sent for it in marks.doubted(self._record))
 
     def _of_unanswered(self) -> Judgment:
@@ -248,7 +249,8 @@ class Judge:
         connection = self._record.connection
         is_connected = connection.connected and connection.run == self._run
         has_received = self._record.heard_ms > mark.restored_ms or is_connected or not objection
-        is_bad = judgment.outcome is Outcome.FAILED and has_received
+        restored = {each.path: each.value for each in marks.restored_of(mark)}
+        is_bad = judgment.outcome is Outcome.FAILED and has_received and not self._has_only_doubts(restored)
         return Judgment(Outcome.KEPT, judgment.detail, is_bad=is_bad)
 
     def _is_undo_over(self) -> bool:
